@@ -555,8 +555,10 @@ class _ConfigBuilder:
         reported_paths = {problem.path for problem in self.problems}
         self.problems.extend(
             ConfigProblem(path, "looks like a secret: remove it from this file and use a reference")
-            for path, value in _iter_strings(self._document, ())
-            if path not in reported_paths and redact_bytes(value.encode()) != value.encode()
+            for path, value in validation.iter_values(self._document)
+            if isinstance(value, str)
+            and path not in reported_paths
+            and redact_bytes(value.encode()) != value.encode()
         )
 
     def _build_policies(self) -> dict[str, RotationPolicy | None]:
@@ -580,18 +582,6 @@ class _ConfigBuilder:
             yield from ((("notify", "to"), destination) for destination in self._notify.to)
             if self._notify.ping is not None:
                 yield ("notify", "ping"), self._notify.ping
-
-
-def _iter_strings(value: object, path: KeyPath) -> Iterator[tuple[KeyPath, str]]:
-    """Yield every string value in a parsed document, with its key path."""
-    if isinstance(value, str):
-        yield path, value
-    elif isinstance(value, dict):
-        for key, inner in value.items():
-            yield from _iter_strings(inner, (*path, key))
-    elif isinstance(value, list):
-        for index, inner in enumerate(value):
-            yield from _iter_strings(inner, (*path, index))
 
 
 def _is_world_readable(file: Path) -> bool:

@@ -623,7 +623,9 @@ def validate_embedded_store(
                 f"{file}. To manage the key in that file, remove this target and run "
                 f"`rotator add {shlex.quote(str(file))}`",
             )
-    for path in _find_vault_references(document, ()):
+    for path, value in iter_values(document):
+        if not isinstance(value, dict) or not isinstance(value.get("vault"), str):
+            continue
         yield ConfigProblem(
             path, "refers to Vault, but [store] is used: refer to a file, env or credential"
         )
@@ -650,13 +652,12 @@ def _find_mistaken_file(secret: str, stored: Path, source: Path) -> Path | None:
     return None
 
 
-def _find_vault_references(value: object, path: KeyPath) -> Iterator[KeyPath]:
-    """Yield the location of each ``{ vault = "…" }`` in a TOML document."""
+def iter_values(value: object, path: KeyPath = ()) -> Iterator[tuple[KeyPath, object]]:
+    """Yield a parsed TOML value and every value nested in it, each with its key path."""
+    yield path, value
     if isinstance(value, dict):
-        if isinstance(value.get("vault"), str):
-            yield path
         for key, inner in value.items():
-            yield from _find_vault_references(inner, (*path, key))
+            yield from iter_values(inner, (*path, key))
     elif isinstance(value, list):
         for index, inner in enumerate(value):
-            yield from _find_vault_references(inner, (*path, index))
+            yield from iter_values(inner, (*path, index))

@@ -65,7 +65,7 @@ def update_usage(
     # day's figures to close a week or month.
     if (
         previous is not None
-        and previous.observed_at >= get_limit_period_start("daily", current.observed_at)
+        and _is_from_same_day(previous, current)
         and not is_near_daily_reset(current.observed_at)
     ):
         if observed and any(
@@ -144,9 +144,7 @@ def save_usage(
             if previous is not None:
                 # Before the usage is overwritten, so that a crash in between cannot lose a period.
                 _save_closed_periods(context, previous, current)
-            if previous is None or previous.observed_at < get_limit_period_start(
-                "daily", current.observed_at
-            ):
+            if previous is None or not _is_from_same_day(previous, current):
                 _publish_daily_report(
                     context, replace(current, allowances=_compute_allowances(observed, account))
                 )
@@ -192,9 +190,7 @@ def _publish_daily_report(context: Context, current: UsageSnapshot) -> None:
     name = spend_document_name(CURRENT_REPORT_NAME)
     record = read_chunked_document(context.ledgers, name)
     saved = decode_usage(record)
-    if saved is not None and saved.observed_at >= get_limit_period_start(
-        "daily", current.observed_at
-    ):
+    if saved is not None and _is_from_same_day(saved, current):
         return
     targets = {
         target_name: current.get_target_spending(target_name)
@@ -304,3 +300,8 @@ def collect_current_usage(
     return replace(
         usage, targets=spent, allowances=_compute_allowances(snapshots, account)
     ), missing
+
+
+def _is_from_same_day(known: UsageSnapshot, current: UsageSnapshot) -> bool:
+    """Return whether `known` was observed on the UTC day of `current`, or later."""
+    return known.observed_at >= get_limit_period_start("daily", current.observed_at)

@@ -6,7 +6,6 @@ not limit name resolution. With it, one unresponsive address can use up the time
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import select
 import socket
@@ -19,6 +18,7 @@ from math import inf
 from typing import Any
 
 from rotator.network.deadline import socket_time
+from rotator.network.urls import is_ip_address
 
 FALLBACK_DELAY_SECONDS = 0.3
 """How long an address may be unresponsive before the next address is tried in parallel."""
@@ -106,7 +106,7 @@ def _resolve_host(host: str, port: int, seconds: float | None) -> list[Any]:
         except Exception as error:  # noqa: BLE001 - raised again in the calling thread
             addresses.set_exception(error)
 
-    if seconds is None or _is_ip_address(host):
+    if seconds is None or is_ip_address(host):
         look_up()
     else:
         # A lookup cannot be cancelled. As a daemon thread, an abandoned one does not delay exit.
@@ -117,14 +117,6 @@ def _resolve_host(host: str, port: int, seconds: float | None) -> list[Any]:
     if not wait([addresses], seconds).done:
         raise ResolutionTimeoutError(socket.EAI_AGAIN, "DNS lookup timed out")
     return addresses.result()
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _start_connecting(address_info: Any, source_address: tuple[str, int] | None) -> socket.socket:

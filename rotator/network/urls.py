@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from urllib.parse import urlsplit
 
 from rotator.network.sanitize import sanitize_message
@@ -37,3 +38,12 @@ def format_origin(url: str | None) -> str:
         if parts.scheme and host
         else "an unknown address"
     )
+
+
+def is_ip_address(host: str) -> bool:
+    """Return whether a host is an IPv4 or IPv6 address, and not a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True

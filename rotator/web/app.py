@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import json
 import logging
 from collections.abc import Callable
@@ -15,6 +14,7 @@ from rotator.core.formatting import format_timestamp
 from rotator.core.reasons import Severity
 from rotator.daemon.controller.state import DaemonState
 from rotator.errors import ConfigurationError, ServiceError
+from rotator.network.urls import is_ip_address
 from rotator.secret import Secret
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.customer_status import get_customer_status
@@ -232,10 +232,4 @@ class WebApp:
         if not name or not port.isdigit():
             name = host
         name = name.strip("[]").lower()
-        if name in ("localhost", self._host):
-            return True
-        try:
-            ipaddress.ip_address(name)
-        except ValueError:
-            return False
-        return True
+        return name in ("localhost", self._host) or is_ip_address(name)

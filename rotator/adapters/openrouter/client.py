@@ -164,15 +164,12 @@ class _DeadlineTransport(httpx.BaseTransport):
     """
 
     def __init__(self, transport_config: TransportConfig, scheme: str) -> None:
+        origin = transport_config.proxy_origin
         proxy = None
-        if transport_config.proxy_origin is not None:
+        if origin is not None:
             # An HTTPS proxy is verified against the same authorities as OpenRouter.
-            tls = (
-                transport_config.tls_context
-                if transport_config.proxy_origin.startswith("https://")
-                else None
-            )
-            url = _to_httpcore_url(httpx.URL(transport_config.proxy_origin))
+            tls = transport_config.tls_context if origin.startswith("https://") else None
+            url = _to_httpcore_url(httpx.URL(origin))
             proxy = httpcore.Proxy(
                 url, headers=[*transport_config.proxy_headers.items()], ssl_context=tls
             )

@@ -473,6 +473,11 @@ class Snapshot:
         deactivated = {entry.target.name for entry in entries if entry.is_deactivated}
         return frozenset(self.served_by_peers.get(key_hash, ())) - deactivated
 
+    def find_served_key(self) -> IssuedKey | None:
+        """Return the served key as OpenRouter reported it, or None if deleted or not looked up."""
+        lookup = self.find_lookup(self.served.hash) if self.served is not None else None
+        return lookup.key if lookup is not None else None
+
     def is_key_valid(self, key_hash: str) -> bool:
         """Return whether the key was observed enabled and unexpired. False if it is unobserved."""
         lookup = self.find_lookup(key_hash)

@@ -137,8 +137,9 @@ def _plan_cleanup(
     retirement = plan_retirement(snapshot)
     if retirement.action is not None or retirement.needs:
         return retirement
+    why = deactivation.why
     wake_times = [retirement.wake_at] if retirement.wake_at is not None else []
-    if deactivation.why is Reason.ENDED and snapshot.ledger.served is not None:
+    if why is Reason.ENDED and snapshot.ledger.served is not None:
         quarantine_ends = deactivation.at + get_retirement_policy(snapshot).quarantine
         if snapshot.earliest_now < quarantine_ends:
             wake_times.append(
@@ -146,11 +147,8 @@ def _plan_cleanup(
             )
         elif snapshot.secret.live and snapshot.target.is_configured:
             if (value := snapshot.secret.value) is None:
-                return Plan(deactivation.why, needs=(NeedSecretValue(),))
+                return Plan(why, needs=(NeedSecretValue(),))
             if not value.has_surrounding_text:  # rotator must not delete text that it did not write
-                return Plan(
-                    deactivation.why,
-                    WithdrawField(build_claim(snapshot, ClaimKind.FENCE, deactivation.why)),
-                )
+                return Plan(why, WithdrawField(build_claim(snapshot, ClaimKind.FENCE, why)))
     findings = tuple(dict.fromkeys((*key_findings, *retirement.findings)))
-    return Plan(deactivation.why, findings=findings, wake_at=min(wake_times, default=None))
+    return Plan(why, findings=findings, wake_at=min(wake_times, default=None))

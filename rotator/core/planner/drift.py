@@ -131,11 +131,11 @@ def plan_path_change(snapshot: Snapshot) -> Plan | None:
     at the new path, or create a first key there. Returns None if the path and field are the same,
     or if the target is no longer configured.
     """
-    if not snapshot.target.is_configured or snapshot.ledger.secret == snapshot.target.secret:
+    target = snapshot.target
+    if not target.is_configured or snapshot.ledger.secret == target.secret:
         return None
     return Plan(
-        Reason.MOVED,
-        UpdateLedger(edits.RecordPathChange(snapshot.target.secret, snapshot.latest_now)),
+        Reason.MOVED, UpdateLedger(edits.RecordPathChange(target.secret, snapshot.latest_now))
     )
 
 
@@ -151,9 +151,10 @@ def plan_secret_drift(snapshot: Snapshot) -> Plan | None:  # noqa: C901
     to record, or if the target is no longer configured.
     """
     ledger = snapshot.ledger
+    secret = snapshot.secret
     recheck_foreign = _should_recheck_foreign_value(snapshot)
     # The field was already empty, and now the secret was deleted with all its versions.
-    was_purged = bool(ledger.vacant) and snapshot.secret.version == 0
+    was_purged = bool(ledger.vacant) and secret.version == 0
     if not snapshot.target.is_configured:
         return None
     if not (has_secret_drifted(snapshot) or recheck_foreign or was_purged):
@@ -166,23 +167,19 @@ def plan_secret_drift(snapshot: Snapshot) -> Plan | None:  # noqa: C901
         return Plan(Reason.VALUE_MOVED, needs=needs)
     if unread_versions := _find_unread_versions(snapshot):
         return Plan(Reason.VALUE_MOVED, needs=(NeedSecretVersions(unread_versions),))
-    value = snapshot.secret.value
+    value = secret.value
     if value is None or value.sha256 is None:
         # The version that held the served key shows whether the secret was deleted and recreated.
-        recorded_version = (
-            ledger.served.secret_version if ledger.served and snapshot.secret.live else 0
-        )
+        recorded_version = ledger.served.secret_version if ledger.served and secret.live else 0
         if (
-            0 < recorded_version < snapshot.secret.version
+            0 < recorded_version < secret.version
             and recorded_version not in snapshot.version_digests
         ):
             return Plan(Reason.VALUE_MOVED, needs=(NeedSecretVersions((recorded_version,)),))
         return _plan_record_value(snapshot, None, Reason.WITHDRAWN)
     if ledger.served is not None and value.sha256 == ledger.served.value_sha256:
         same_key = replace(
-            ledger.served,
-            secret_version=snapshot.secret.version,
-            secret_created_time=snapshot.secret.created_time,
+            ledger.served, secret_version=secret.version, secret_created_time=secret.created_time
         )
         return _plan_record_value(snapshot, same_key, Reason.VALUE_MOVED)
     for entry in ledger.retiring:

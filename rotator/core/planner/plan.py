@@ -586,14 +586,11 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
         )
         bypasses_hold = urgent and held is not None and held.reason is Reason.HELD
         return (None if bypasses_hold else held) or check_backoff(snapshot)
+    is_requested = reason in _REQUESTED_REASONS
     is_requested_by_name = (
-        snapshot.request is not None
-        and snapshot.request.names_target
-        and reason in _REQUESTED_REASONS
+        snapshot.request is not None and snapshot.request.names_target and is_requested
     )
-    can_wait = reason in SCHEDULED_REASONS or (
-        reason in _REQUESTED_REASONS and not is_requested_by_name
-    )
+    can_wait = reason in SCHEDULED_REASONS or (is_requested and not is_requested_by_name)
     if can_wait and (shared := check_key_served_twice(snapshot)):
         return shared
     if is_routine_rotation(snapshot, reason) and (
@@ -602,7 +599,7 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
         return restricted
     if reason in SCHEDULED_REASONS and (contested := check_field_contested(snapshot)):
         return contested
-    if reason not in _REQUESTED_REASONS:
+    if not is_requested:
         undelivered = check_key_undelivered(snapshot) if reason in SCHEDULED_REASONS else None
         return (
             check_foreign_value(snapshot) or held or undelivered or check_rotation_backoff(snapshot)

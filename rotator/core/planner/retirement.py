@@ -237,15 +237,10 @@ def _find_retirement_blocker(
     A never-served key ignores backoff. Any other routine step also waits for `served_key_blocker`
     and for untracked keys, and a routine disable waits for a pending delivery and for known copies.
     """
-    if desired.state is not KeyState.UNCHANGED and (
-        used_elsewhere := check_key_used_elsewhere(snapshot, entry)
-    ):
+    is_change = desired.state is not KeyState.UNCHANGED
+    if is_change and (used_elsewhere := check_key_used_elsewhere(snapshot, entry)):
         return used_elsewhere
-    if (
-        snapshot.unreadable_peers
-        and desired.state is not KeyState.UNCHANGED
-        and not entry.compromised
-    ):
+    if snapshot.unreadable_peers and is_change and not entry.compromised:
         return build_unreadable_peers_finding(snapshot.unreadable_peers)
     if entry.compromised and desired.state is KeyState.DISABLED:
         return None

@@ -40,7 +40,7 @@ from rotator.core.rules.known_files import check_files
 from rotator.core.rules.not_switched import check_not_switched
 from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.spending_readings import apply_reading
-from rotator.core.rules.switching import find_served_key, has_new_key_spent
+from rotator.core.rules.switching import has_new_key_spent
 from rotator.core.rules.unused_key import check_unused_key
 from rotator.core.spending.byok import check_byok_over_limit
 from rotator.core.spending.limits import build_configured_budget, build_served_key_budget
@@ -247,7 +247,8 @@ def build_target_status(
     Args:
         failure: a failure that is newer than the snapshot. It takes precedence over the ledger's.
     """
-    ledger = snapshot.observed_ledger.ledger
+    observed_ledger = snapshot.observed_ledger
+    ledger = observed_ledger.ledger
     failure = failure or (ledger.failure if ledger is not None else None)
     if failure is not None and failure.reason in DEFERRAL_REASONS:
         failure = None
@@ -257,11 +258,7 @@ def build_target_status(
         and not check_key_served_twice(snapshot)
     )
     due = compute_rotation_due(snapshot) if has_schedule else None
-    state = (
-        TargetState.NEW
-        if ledger is None and snapshot.observed_ledger.error is None
-        else TargetState.OK
-    )
+    state = TargetState.NEW if ledger is None and observed_ledger.error is None else TargetState.OK
     if failure is not None or plan.urgent:
         state = TargetState.FAILING if failure is not None else TargetState.DUE
     retiring = tuple(
@@ -276,7 +273,7 @@ def build_target_status(
         for finding in plan.findings
         if finding.reason is not Reason.BLOCKED or finding.key not in blocked_keys
     )
-    served_key = find_served_key(snapshot)
+    served_key = snapshot.find_served_key()
     status = TargetStatus(
         target=replace(snapshot.target, access=snapshot.access),
         state=state,
@@ -287,9 +284,7 @@ def build_target_status(
         retiring=retiring,
         hold=snapshot.hold,
         claim=snapshot.claim,
-        claim_expires_at=snapshot.observed_ledger.claim_expires_at()
-        if snapshot.claim is not None
-        else None,
+        claim_expires_at=observed_ledger.claim_expires_at() if snapshot.claim is not None else None,
         limit=_get_effective_limit(snapshot),
         consumer_impact=_describe_consumer_impact(snapshot),
         failure=failure,

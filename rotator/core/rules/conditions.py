@@ -177,11 +177,8 @@ def check_backoff(snapshot: Snapshot) -> Finding | None:
     The retry also waits for a backoff that targets share. After rejected credentials, a fresh key
     listing ends the backoff.
     """
-    failure = (
-        snapshot.observed_ledger.ledger.failure
-        if snapshot.observed_ledger.ledger is not None
-        else None
-    )
+    ledger = snapshot.observed_ledger.ledger
+    failure = ledger.failure if ledger is not None else None
     if failure is None or _get_next_retry_time(snapshot, failure) <= snapshot.now:
         return None
     return Finding(Reason.BACKING_OFF, failure.detail)

@@ -23,7 +23,6 @@ from rotator.core.rules.known_files import (
     is_known_invalid,
     select_delivery_files,
 )
-from rotator.core.rules.switching import find_served_key
 from rotator.core.scheduling.schedule import compute_backoff
 from rotator.core.target import HookEvent, HookInfo
 
@@ -130,7 +129,7 @@ def _may_have_revoked_key(snapshot: Snapshot, served: ServedKey) -> bool:
 
 def _was_used(snapshot: Snapshot, served: ServedKey) -> bool:
     """Return whether the key has spent since it was served. rotator's tests spend nothing."""
-    key = find_served_key(snapshot)
+    key = snapshot.find_served_key()
     if key is None or not key.usage:
         return False
     is_new = served.claimed_at is not None

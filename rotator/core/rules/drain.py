@@ -101,6 +101,11 @@ class RetirementProgress(DesiredState):
     stage: RetirementStage
 
 
+def _build_wait(until: datetime | None, why: Reason, stage: RetirementStage) -> RetirementProgress:
+    """Return the progress of a key that stays as it is for now."""
+    return RetirementProgress(KeyState.UNCHANGED, until, why, stage)
+
+
 def compute_stage(
     entry: RetiringKey, policy: RetirementPolicy, now: datetime, lookup: IssuedKey | None = None
 ) -> RetirementProgress:
@@ -113,9 +118,7 @@ def compute_stage(
             a draining key to `DISABLE`.
     """
     if entry.removal is RemovalMode.NEVER:
-        return RetirementProgress(
-            KeyState.UNCHANGED, None, Reason.LEFT_BEHIND, RetirementStage.LEFT_BEHIND
-        )
+        return _build_wait(None, Reason.LEFT_BEHIND, RetirementStage.LEFT_BEHIND)
     if entry.disabled_at is not None:
         return _compute_stage_when_disabled(entry, entry.disabled_at, policy, now)
     if entry.removal is RemovalMode.AT_ONCE:
@@ -123,23 +126,17 @@ def compute_stage(
     grace_ends = entry.since + policy.grace
     if entry.secret_recreated:
         if now < grace_ends:
-            return RetirementProgress(
-                KeyState.UNCHANGED, grace_ends, Reason.SECRET_RECREATED, RetirementStage.GRACE
-            )
-        return RetirementProgress(
-            KeyState.UNCHANGED, None, Reason.SECRET_RECREATED, RetirementStage.BLOCKED
-        )
+            return _build_wait(grace_ends, Reason.SECRET_RECREATED, RetirementStage.GRACE)
+        return _build_wait(None, Reason.SECRET_RECREATED, RetirementStage.BLOCKED)
     if now < grace_ends:
         # A restarted grace period can outlast the deadline. It is still honored, but reported.
         if now >= entry.get_drain_deadline(policy):
-            return RetirementProgress(
-                KeyState.UNCHANGED, grace_ends, Reason.BLOCKED, RetirementStage.BLOCKED
-            )
-        return RetirementProgress(KeyState.UNCHANGED, grace_ends, entry.why, RetirementStage.GRACE)
+            return _build_wait(grace_ends, Reason.BLOCKED, RetirementStage.BLOCKED)
+        return _build_wait(grace_ends, entry.why, RetirementStage.GRACE)
     if lookup is not None:
         return _compute_stage_from_lookup(entry, lookup, policy, now)
     if entry.looked_at is None or entry.looked_at < grace_ends:
-        return RetirementProgress(KeyState.UNCHANGED, now, entry.why, RetirementStage.LOOK)
+        return _build_wait(now, entry.why, RetirementStage.LOOK)
     return _compute_stage_between_lookups(entry, policy, now)
 
 
@@ -151,9 +148,7 @@ def _compute_stage_when_disabled(
     A key that was never served is due for deletion without a quarantine.
     """
     if entry.enabled_by_hand:
-        return RetirementProgress(
-            KeyState.UNCHANGED, None, Reason.ENABLED_BY_HAND, RetirementStage.ENABLED_BY_HAND
-        )
+        return _build_wait(None, Reason.ENABLED_BY_HAND, RetirementStage.ENABLED_BY_HAND)
     # `since` is later if the key may have been served after its disable. That restarts the wait.
     quarantine_ends = max(disabled_at, entry.since) + policy.quarantine
     if entry.never_served or now >= quarantine_ends:
@@ -178,19 +173,15 @@ def _compute_stage_from_lookup(
         return RetirementProgress(KeyState.DISABLED, now, Reason.DRAINED, RetirementStage.DISABLE)
     deadline = entry.get_drain_deadline(policy)
     if now < deadline:
-        return RetirementProgress(
-            KeyState.UNCHANGED, deadline, Reason.STILL_USED, RetirementStage.DRAIN
-        )
+        return _build_wait(deadline, Reason.STILL_USED, RetirementStage.DRAIN)
     # An adopted key may have users that never read the secret, so it is never disabled by force.
     if policy.then is DeadlineAction.DISABLE and entry.minted_by_us:
         return RetirementProgress(KeyState.DISABLED, now, Reason.DEADLINE, RetirementStage.DISABLE)
     updated = replace(apply_reading(entry, lookup, policy, now), looked_at=now)
     if _is_only_awaiting_reading(updated, policy):
         next_lookup = compute_next_lookup_time(updated, policy)
-        return RetirementProgress(
-            KeyState.UNCHANGED, next_lookup, Reason.STILL_USED, RetirementStage.DRAIN
-        )
-    return RetirementProgress(KeyState.UNCHANGED, None, Reason.BLOCKED, RetirementStage.BLOCKED)
+        return _build_wait(next_lookup, Reason.STILL_USED, RetirementStage.DRAIN)
+    return _build_wait(None, Reason.BLOCKED, RetirementStage.BLOCKED)
 
 
 def _compute_stage_between_lookups(
@@ -202,14 +193,10 @@ def _compute_stage_between_lookups(
     if policy.then is DeadlineAction.DISABLE and entry.minted_by_us:
         next_lookup = min(next_lookup, deadline) if now <= deadline else now
     if now >= next_lookup:
-        return RetirementProgress(KeyState.UNCHANGED, now, Reason.STILL_USED, RetirementStage.LOOK)
+        return _build_wait(now, Reason.STILL_USED, RetirementStage.LOOK)
     if now < deadline or _is_only_awaiting_reading(entry, policy):
-        return RetirementProgress(
-            KeyState.UNCHANGED, next_lookup, Reason.STILL_USED, RetirementStage.DRAIN
-        )
-    return RetirementProgress(
-        KeyState.UNCHANGED, next_lookup, Reason.BLOCKED, RetirementStage.BLOCKED
-    )
+        return _build_wait(next_lookup, Reason.STILL_USED, RetirementStage.DRAIN)
+    return _build_wait(next_lookup, Reason.BLOCKED, RetirementStage.BLOCKED)
 
 
 def _is_only_awaiting_reading(entry: RetiringKey, policy: RetirementPolicy) -> bool:
@@ -369,10 +356,8 @@ def _wait_for_switch(
         return progress
     until = progress.until if lookup is None else now + policy.quiet_for
     if now >= entry.get_drain_deadline(policy):
-        return RetirementProgress(
-            KeyState.UNCHANGED, until, Reason.BLOCKED, RetirementStage.BLOCKED
-        )
-    return RetirementProgress(KeyState.UNCHANGED, until, Reason.STILL_USED, RetirementStage.DRAIN)
+        return _build_wait(until, Reason.BLOCKED, RetirementStage.BLOCKED)
+    return _build_wait(until, Reason.STILL_USED, RetirementStage.DRAIN)
 
 
 def _wait_order(progress: RetirementProgress) -> tuple[bool, bool, float]:

@@ -84,14 +84,8 @@ def has_new_key_spent(snapshot: Snapshot) -> bool:
     the spending of a key that was in use before it was served, as after a rollback.
     """
     served = snapshot.served
-    key = find_served_key(snapshot)
+    key = snapshot.find_served_key()
     return served is not None and served.claimed_at is not None and bool(key and key.usage)
-
-
-def find_served_key(snapshot: Snapshot) -> IssuedKey | None:
-    """Return the served key as OpenRouter reports it, or None if it was not observed."""
-    lookup = snapshot.find_lookup(snapshot.served.hash) if snapshot.served is not None else None
-    return lookup.key if lookup is not None else None
 
 
 def _was_newer_key_used(snapshot: Snapshot, entry: RetiringKey) -> bool:
@@ -99,7 +93,7 @@ def _was_newer_key_used(snapshot: Snapshot, entry: RetiringKey) -> bool:
     if has_new_key_spent(snapshot):
         return True
     last_use = max(entry.since, entry.last_used_at or entry.since)
-    served = find_served_key(snapshot)
+    served = snapshot.find_served_key()
     if served is not None and _has_spent_since(served, last_use, snapshot.earliest_now):
         return True
     # An older key that a rollback served in between may have spent before that rollback.

@@ -18,7 +18,6 @@ from rotator.core.model.actions import Finding
 from rotator.core.model.application_files import UseHistory
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.rules.switching import find_served_key
 
 _MIN_INTERVAL = timedelta(hours=20)
 """Uses that are closer together count as one, so that a busy key causes about one write a day."""
@@ -36,7 +35,7 @@ _MIN_SILENCE = timedelta(days=4)
 def compute_use_history(snapshot: Snapshot) -> UseHistory:
     """Return the stored history, with a new use of the served key or the fact of a warning."""
     history = snapshot.delivery_record.uses
-    if not _has_history(snapshot) or (key := find_served_key(snapshot)) is None:
+    if not _has_history(snapshot) or (key := snapshot.find_served_key()) is None:
         return history
     if not key.usage:
         return replace(history, is_reported=True) if check_unused_key(snapshot) else history
@@ -54,7 +53,7 @@ def check_unused_key(snapshot: Snapshot) -> Finding | None:
     history = snapshot.delivery_record.uses
     if not _has_history(snapshot) or len(history.times) < _MIN_USES:
         return None
-    served = find_served_key(snapshot)
+    served = snapshot.find_served_key()
     # The last warning stands while the served key is unobserved, so that it is not sent again.
     is_unused = history.is_reported if served is None else served.usage == 0
     usual = max(later - earlier for earlier, later in pairwise(history.times))

@@ -13,11 +13,7 @@ from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.limits import (
-    get_effective_budget,
-    get_observed_served_key,
-    has_configured_limit,
-)
+from rotator.core.spending.limits import get_effective_budget, has_configured_limit
 from rotator.core.spending.thresholds import get_current_period_start, is_warning_current
 
 _CLEAR_WARNING = edits.SetFields("byok_warning_over", {"byok_warned": None})
@@ -47,7 +43,7 @@ def check_byok_over_limit(snapshot: Snapshot) -> Finding | None:
 
     If the served key was not observed, the warning that the ledger records for this period decides.
     """
-    is_observed = get_observed_served_key(snapshot) is not None
+    is_observed = snapshot.find_served_key() is not None
     warning = _detect_excess(snapshot) if is_observed else _get_current_warning(snapshot)
     return _build_finding(warning) if warning is not None else None
 
@@ -85,9 +81,7 @@ def _get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
 
 def _detect_excess(snapshot: Snapshot) -> LimitWarning | None:
     """Return a warning if the observed spending including BYOK exceeds the limit, or None."""
-    budget = (
-        get_effective_budget(snapshot) if get_observed_served_key(snapshot) is not None else None
-    )
+    budget = get_effective_budget(snapshot) if snapshot.find_served_key() is not None else None
     if budget is None or not budget.is_exceeded_with_byok():
         return None
     spent, reset = round(budget.total_spent + budget.uncounted_byok, 2), budget.limit.reset

@@ -235,7 +235,7 @@ def build_configured_budget(
         if reading and reading.seen_at >= reliable_from
     )
     byok = fsum(_get_uncounted_byok(limit, reading) for reading in current_readings)
-    served = get_observed_served_key(snapshot)
+    served = snapshot.find_served_key()
     is_served_exhausted = served is not None and served.hash in spent and served.is_limit_exhausted
     recorded = since_reset(deleted_spending) if deleted_spending is not None else 0.0
     if limit.reset is None and not ledger.whole_life:
@@ -314,14 +314,7 @@ def get_enforced_budget(snapshot: Snapshot) -> Budget | None:
     served = snapshot.ledger.served
     if served is not None and served.limit_kept:
         return None
-    lookup = snapshot.find_lookup(served.hash) if served is not None else None
-    return build_configured_budget(snapshot, lookup.key if lookup is not None else None)
-
-
-def get_observed_served_key(snapshot: Snapshot) -> IssuedKey | None:
-    """Return the served key as OpenRouter reported it; None if deleted or not looked up."""
-    lookup = snapshot.find_lookup(snapshot.served.hash) if snapshot.served is not None else None
-    return lookup.key if lookup is not None else None
+    return build_configured_budget(snapshot, snapshot.find_served_key())
 
 
 def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
@@ -330,7 +323,7 @@ def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
     The result is also None if the key or its limit was not observed. A reading from before the
     current period, or from its first `RESET_LAG`, counts as 0.
     """
-    key = get_observed_served_key(snapshot)
+    key = snapshot.find_served_key()
     now = snapshot.earliest_now
     if snapshot.served is None or key is None or key.limit is None or not key.limits_known:
         return None

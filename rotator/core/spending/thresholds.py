@@ -24,7 +24,6 @@ from rotator.core.spending.limits import (
     Budget,
     build_served_key_budget,
     get_effective_budget,
-    get_observed_served_key,
     has_configured_limit,
 )
 from rotator.core.spending.usage import Allowance
@@ -187,7 +186,7 @@ def _is_warning_outdated(snapshot: Snapshot, warning: LimitWarning) -> bool:
     That happens when the limit is changed in OpenRouter's console, or when a new key is served,
     because only a configured limit is shared across a rotation.
     """
-    if has_configured_limit(snapshot) or get_observed_served_key(snapshot) is None:
+    if has_configured_limit(snapshot) or snapshot.find_served_key() is None:
         return False
     observed = _build_observed_warning(snapshot)
     return is_warning_current(snapshot, warning) and (
@@ -245,7 +244,7 @@ def _rejects_requests(snapshot: Snapshot, budget: Budget) -> bool:
     """Return whether the budget is exhausted, by a current lookup or because the limit is 0."""
     # Without a lookup, the figures are old and the period is a guess. A limit of 0 needs neither.
     return budget.is_exhausted() and (
-        budget.limit_amount == 0 or get_observed_served_key(snapshot) is not None
+        budget.limit_amount == 0 or snapshot.find_served_key() is not None
     )
 
 

@@ -336,12 +336,9 @@ class ActionAttempt:
                 self._reload_after_conflict()
                 continue
             holds_claim = self.claim is not None or isinstance(edit, AcquireClaim | TakeOverClaim)
-            if (
-                holds_claim
-                and self.observed_ledger.ledger is not None
-                and self.observed_ledger.ledger.claim is not None
-            ):
-                self.claim = self.observed_ledger.ledger.claim
+            written = self.observed_ledger.ledger
+            if holds_claim and written is not None and written.claim is not None:
+                self.claim = written.claim
                 self.claim_written_at = write_started_at
             return
         raise ActionFailedError(Reason.CONFLICT, is_expected=True)

@@ -36,20 +36,17 @@ def deactivate_key(attempt: ActionAttempt, action: DeactivateKey) -> None:
         ActionFailedError: the key is used elsewhere, another target is rolling back to it, or the
             request failed. The claim is released, unless the outcome of the request is unknown.
     """
+    snapshot = attempt.snapshot
     key_hash = action.claim.key
-    name = attempt.snapshot.target.name
+    name = snapshot.target.name
     # The planner always names the key in the claim.
     assert key_hash is not None
     # A command that has just started does not know yet which keys other targets serve.
     observe_stale_peers(attempt.context, name, [key_hash], EMERGENCY_WAIT_SECONDS)
     entry = next(
-        tracked
-        for tracked in attempt.snapshot.ledger.list_tracked_keys()
-        if tracked.hash == key_hash
+        tracked for tracked in snapshot.ledger.list_tracked_keys() if tracked.hash == key_hash
     )
-    unmanaged_refs = find_unmanaged_refs(
-        attempt.context, attempt.snapshot.target, entry, final_check=True
-    )
+    unmanaged_refs = find_unmanaged_refs(attempt.context, snapshot.target, entry, final_check=True)
     is_needed_elsewhere = unmanaged_refs and action.claim.reason is not Reason.SUSPENDED
     if is_needed_elsewhere or attempt.context.fleet.index.other_targets_serving(key_hash, name):
         raise ActionFailedError(Reason.STILL_SERVED, is_expected=True)

@@ -269,10 +269,9 @@ def _require_peers_known(attempt: ActionAttempt, entry: RetiringKey, *, emergenc
         raise ActionFailedError(
             Reason.OTHERS_UNREAD, detail, retry_after=_PEER_RETRY_SECONDS, is_expected=True
         )
+    name = attempt.snapshot.target.name
     timeout = EMERGENCY_WAIT_SECONDS if emergency else None
-    unavailable_peers = observe_stale_peers(
-        attempt.context, attempt.snapshot.target.name, [entry.hash], timeout
-    )
+    unavailable_peers = observe_stale_peers(attempt.context, name, [entry.hash], timeout)
     if not (emergency or entry.never_served):
         if not unavailable_peers:
             scan_error = scan_peer_ledgers(attempt.context)
@@ -281,9 +280,7 @@ def _require_peers_known(attempt: ActionAttempt, entry: RetiringKey, *, emergenc
             )
         # Re-read after the key lookup, which may show half of another target's action: for example,
         # a key that is already disabled but not yet recorded as such.
-        unavailable_peers += tuple(
-            refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, entry.hash)
-        )
+        unavailable_peers += tuple(refresh_peer_ledgers(attempt.context, name, entry.hash))
     if unavailable_peers and not emergency:
         raise _build_peer_wait_error(attempt.context.settings.claim_timeout, unavailable_peers)
 

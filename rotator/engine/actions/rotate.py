@@ -222,18 +222,15 @@ def _require_writable_secret(attempt: ActionAttempt) -> None:
     """
     snapshot = attempt.snapshot
     failure = snapshot.ledger.failure
+    release = edits.ReleaseClaim()
     try:
         attempt.context.check_write(
             snapshot.target.secret.path, failure.reason if failure else None
         )
     except RejectedError as error:
-        raise ActionFailedError(
-            Reason.REFUSED, str(error), closing_edit=edits.ReleaseClaim()
-        ) from None
+        raise ActionFailedError(Reason.REFUSED, str(error), closing_edit=release) from None
     except ServiceError as error:
-        raise ActionFailedError(
-            Reason.UNAVAILABLE, str(error), closing_edit=edits.ReleaseClaim()
-        ) from None
+        raise ActionFailedError(Reason.UNAVAILABLE, str(error), closing_edit=release) from None
 
 
 def _create_new_key(

@@ -27,6 +27,7 @@ from rotator.engine.customers.store import (
     reveal_list_fields,
 )
 from rotator.engine.customers.sync import (
+    SyncOptions,
     read_customer_list,
     sync_customer_list,
     sync_roster_with_usage,
@@ -263,15 +264,10 @@ class CustomerRegistry:
         # New customers all go into the last list. Reject too many before evaluating each of them.
         if len(settings.keys() - roster.customers.keys()) > MAX_SECRET_ENTRIES:
             raise CustomerValidationError({group.members[-1]: LIST_FULL_MESSAGE})
+        options = SyncOptions(release_deferred=True, limit_increases=limit_increases)
         # First validate the requested settings on their own. Other customers cannot affect that.
         requested = sync_roster_with_usage(
-            context,
-            group,
-            roster.select(settings),
-            settings,
-            now,
-            release_deferred=True,
-            limit_increases=limit_increases,
+            context, group, roster.select(settings), settings, now, **options
         )
         plan_message = _GROUP_HAS_PLANS_MESSAGE if group.plans else _REMOVED_PLAN_MESSAGE
         ineffective = {
@@ -305,13 +301,7 @@ class CustomerRegistry:
                 context, group, list_roster, merged_fields, secret.vault_time
             ).deferred_stops
             result = sync_roster_with_usage(
-                context,
-                group,
-                roster.select(changed),
-                changed,
-                now,
-                release_deferred=True,
-                limit_increases=limit_increases,
+                context, group, roster.select(changed), changed, now, **options
             )
             roster = replace(roster, customers={**roster.customers, **result.roster.customers})
             if not (

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from math import inf
+from typing import Generic, TypeVar
 
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicySummary, find_policy_types_in_use
@@ -17,6 +18,9 @@ from rotator.errors import RejectedError, UnauthorizedError
 
 ListingScope = tuple[AttachmentKind, str | None]
 """What one listing covers: a kind of attachment and, for allowlists, a workspace."""
+
+_Scope = TypeVar("_Scope")
+_Listing = TypeVar("_Listing")
 
 
 class SingleFlight:
@@ -31,7 +35,7 @@ class SingleFlight:
         self._lock = threading.Lock()
 
     @contextmanager
-    def acquire(self, timeout: float | None) -> Iterator[bool]:
+    def acquire(self, timeout: float | None = None) -> Iterator[bool]:
         """Hold the lock inside the block, and yield whether it was acquired in time.
 
         Args:
@@ -43,6 +47,24 @@ class SingleFlight:
         finally:
             if acquired:
                 self._lock.release()
+
+
+class _ListingCache(Generic[_Scope, _Listing]):
+    """The last listing of each scope. `single_flight` admits one worker at a time to list."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.single_flight = SingleFlight().acquire
+        self._listings: dict[_Scope, _Listing] = {}
+
+    def get_listing(self, scope: _Scope) -> _Listing | None:
+        """Return the cached listing, even if it has expired, or None if there is none."""
+        with self._lock:
+            return self._listings.get(scope)
+
+    def store_listing(self, scope: _Scope, listing: _Listing) -> None:
+        with self._lock:
+            self._listings[scope] = listing
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,34 +89,13 @@ class AttachmentListing:
         return self.read_at > -inf and self.rejection is None
 
 
-class AttachmentCache:
+class AttachmentCache(_ListingCache[ListingScope, AttachmentListing]):
     """The last listing of each scope. `rotator.engine.observation.attachments` refreshes them."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._single_flight = SingleFlight()
-        self._listings: dict[ListingScope, AttachmentListing] = {}
-
-    def single_flight(self, timeout: float) -> AbstractContextManager[bool]:
-        """Return a context manager that admits one worker at a time to list attachments.
-
-        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
-        """
-        return self._single_flight.acquire(timeout)
-
-    def get_listing(self, scope: ListingScope) -> AttachmentListing | None:
-        """Return the cached listing, even if it has expired, or None if there is none."""
-        with self._lock:
-            return self._listings.get(scope)
 
     def all_listings(self) -> Mapping[ListingScope, AttachmentListing]:
         """Return a copy of the cache, including expired listings."""
         with self._lock:
             return self._listings.copy()
-
-    def store_listing(self, scope: ListingScope, listing: AttachmentListing) -> None:
-        with self._lock:
-            self._listings[scope] = listing
 
     def update_key(
         self, scope: ListingScope, key_hash: str, attachments: frozenset[Attachment]
@@ -148,33 +149,15 @@ class KeyPolicies:
     removed_mirrors: frozenset[Attachment] = frozenset()
 
 
-class PolicyCache:
+class PolicyCache(_ListingCache[str | None, WorkspacePolicies]):
     """The last listing of each workspace, and recent lookups of keys in workspaces with policies.
 
     `rotator.engine.observation.policies` refreshes both.
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._single_flight = SingleFlight()
-        self._listings: dict[str | None, WorkspacePolicies] = {}
+        super().__init__()
         self._lookups: dict[str, KeyPolicies] = {}
-
-    def single_flight(self, timeout: float) -> AbstractContextManager[bool]:
-        """Return a context manager that admits one worker at a time to list policies.
-
-        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
-        """
-        return self._single_flight.acquire(timeout)
-
-    def get_listing(self, workspace: str | None) -> WorkspacePolicies | None:
-        """Return the cached listing, even if it has expired, or None if there is none."""
-        with self._lock:
-            return self._listings.get(workspace)
-
-    def store_listing(self, workspace: str | None, listing: WorkspacePolicies) -> None:
-        with self._lock:
-            self._listings[workspace] = listing
 
     def has_policies_in_use(self) -> bool:
         """Return whether any listed workspace uses guardrail policies."""
@@ -253,15 +236,8 @@ class PeerScan:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._single_flight = SingleFlight()
+        self.single_flight = SingleFlight().acquire
         self._last_result = PeerScanResult()
-
-    def single_flight(self, timeout: float | None) -> AbstractContextManager[bool]:
-        """Return a context manager that admits one worker at a time to scan.
-
-        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
-        """
-        return self._single_flight.acquire(timeout)
 
     @property
     def last_result(self) -> PeerScanResult:
@@ -295,12 +271,8 @@ class KeyLocationCache:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._single_flight = SingleFlight()
+        self.single_flight = SingleFlight().acquire
         self._locations: KeyLocations | None = None
-
-    def single_flight(self) -> AbstractContextManager[bool]:
-        """Return a context manager that admits one worker at a time to search."""
-        return self._single_flight.acquire(None)
 
     def get(self, since: float) -> KeyLocations | None:
         """Return the last search, or None unless it started at or after the time `since`."""

@@ -27,8 +27,9 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
     """
     name = snapshot.target.name
     fleet = context.fleet
-    if snapshot.observed_ledger.ledger is not None:
-        fleet.index.record_ledger_entries(snapshot.target, snapshot.observed_ledger.ledger)
+    ledger = snapshot.observed_ledger.ledger
+    if ledger is not None:
+        fleet.index.record_ledger_entries(snapshot.target, ledger)
     hashes = {
         *iter_target_key_hashes(snapshot),
         *(snapshot.listing.keys if snapshot.listing else ()),
@@ -37,21 +38,13 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
         snapshot, peer_entries=fleet.index.peer_entries(name, hashes) or EMPTY_MAPPING
     )
     _index_served_key(context, snapshot)
-    failure = (
-        snapshot.observed_ledger.ledger.failure
-        if snapshot.observed_ledger.ledger is not None
-        else None
-    )
+    failure = ledger.failure if ledger is not None else None
     backoff_until = None
     if failure is not None and failure.reason in CREATE_REJECTED_REASONS:
         backoff_until = context.rate_limiter.create_backoff_until(
             failure.detail, name, snapshot.now
         )
-    tracked_keys = (
-        snapshot.observed_ledger.ledger.list_tracked_keys()
-        if snapshot.observed_ledger.ledger is not None
-        else ()
-    )
+    tracked_keys = ledger.list_tracked_keys() if ledger is not None else ()
     refs_by_key = {
         key.hash: {
             field
@@ -64,7 +57,7 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
     return replace(
         snapshot,
         served_by_peers=fleet.index.find_shared_keys(name, hashes) or EMPTY_MAPPING,
-        last_spending=get_last_spending(context, snapshot.observed_ledger.ledger),
+        last_spending=get_last_spending(context, ledger),
         known_refs={
             key_hash: frozenset(fields) for key_hash, fields in refs_by_key.items() if fields
         }
@@ -130,15 +123,12 @@ def _index_served_key(context: Context, snapshot: Snapshot) -> None:
     ):
         # The target gets a new key when it is resumed, so it must not keep the leaked one enabled.
         served_hash = None
+    name = snapshot.target.name
     observed_at = context.clock.monotonic() if is_confirmed else None
-    context.fleet.index.record_served_key(
-        snapshot.target.name, served_hash, observed_at=observed_at
-    )
+    context.fleet.index.record_served_key(name, served_hash, observed_at=observed_at)
     if ledger is not None and ledger.served is not None and ledger.served.hash != served_hash:
         # The field may have contained the ledger's key until just now.
-        context.fleet.index.record_reference(
-            ledger.served.hash, ledger.secret, snapshot.target.name
-        )
+        context.fleet.index.record_reference(ledger.served.hash, ledger.secret, name)
 
 
 def index_served_key_from_ledger(

@@ -129,13 +129,12 @@ def read_predecessor_policies(
     """
     attachments = get_key_attachments(listings, old_key.hash)
     lookup = read_key_policies(context, old_key, attachments, timeout)
+    are_guardrails_readable = listings[AttachmentKind.GUARDRAIL].rejection is None
     if lookup.permission_error is not None:
         # A budget that no guardrail explains must come from a policy. If guardrails are unreadable
         # too, `read_predecessor_listings` has already checked for a budget.
         should_check_budget = (
-            not emergency
-            and not filter_guardrails(attachments)
-            and listings[AttachmentKind.GUARDRAIL].rejection is None
+            not emergency and not filter_guardrails(attachments) and are_guardrails_readable
         )
         if filter_policies(old_key.attached) - lookup.own_policies or (
             should_check_budget and _has_guardrail_budget(context, snapshot)
@@ -144,7 +143,6 @@ def read_predecessor_policies(
     is_unguarded = isinstance(old_key, ServedKey) and old_key.unguarded
     previous_key = snapshot.ledger.find_last_retired_key() if is_unguarded else None
     by_key = look_up_policies(context, listings, [previous_key], timeout)
-    are_guardrails_readable = listings[AttachmentKind.GUARDRAIL].rejection is None
     return PredecessorPolicies(
         {**by_key, old_key.hash: lookup.own_policies},
         to_opt_outs(lookup.opted_out),

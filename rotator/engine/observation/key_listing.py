@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -182,3 +182,8 @@ def _can_skip_workspace(error: ServiceError, *, is_required: bool) -> bool:
     if is_required:
         return isinstance(error, RejectedError) and error.status in _UNKNOWN_WORKSPACE_STATUSES
     return not isinstance(error, UnauthorizedError)
+
+
+def collect_workspaces(snapshots: Iterable[Snapshot]) -> frozenset[str]:
+    """Return the workspaces that a listing must cover for these targets."""
+    return frozenset(name for snapshot in snapshots for name in snapshot.list_workspaces())

@@ -25,7 +25,11 @@ from rotator.core.spending.thresholds import (
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.observation.fleet_sync import sync_with_fleet
-from rotator.engine.observation.key_listing import AccountListing, list_account_keys
+from rotator.engine.observation.key_listing import (
+    AccountListing,
+    collect_workspaces,
+    list_account_keys,
+)
 from rotator.engine.observation.observe import Observation, look_up_key, observe
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import RejectedError, ServiceError
@@ -45,10 +49,7 @@ def poll_key_listing(
         ServiceError: the keys could not be listed.
     """
     observed = tuple(snapshots)
-    workspaces = frozenset(
-        workspace for snapshot in observed for workspace in snapshot.list_workspaces()
-    )
-    account, now = list_account_keys(context, workspaces), context.clock.now()
+    account, now = list_account_keys(context, collect_workspaces(observed)), context.clock.now()
     update_dead_keys(context, observed, account)
     changed_targets = [
         snapshot.target.name
@@ -216,10 +217,7 @@ def observe_targets_with_listing(context: Context, targets: Collection[Target]) 
     with suppress(ServiceError):
         load_usage(context)
     context.run_in_parallel(observe_target, targets, None)
-    workspaces = frozenset(
-        workspace for snapshot in snapshots for workspace in snapshot.list_workspaces()
-    )
-    account, now = list_account_keys(context, workspaces), context.clock.now()
+    account, now = list_account_keys(context, collect_workspaces(snapshots)), context.clock.now()
     return [
         _with_listing(snapshot, account, now)
         for snapshot in snapshots

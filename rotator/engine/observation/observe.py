@@ -117,28 +117,25 @@ def observe(
     started_at = context.clock.monotonic()
     record = context.ledgers.read(ledger_document_name(target.name))
     observed_ledger = parse_ledger_record(record, lenient=context.allow_newer_ledgers)
+    ledger = observed_ledger.ledger
     try:
         metadata = context.secrets.metadata(target.secret.path)
-        has_keys = observed_ledger.ledger is not None and observed_ledger.ledger.list_tracked_keys()
+        has_keys = ledger is not None and ledger.list_tracked_keys()
         if metadata.path_problem and target.is_configured and not has_keys:
             raise RejectedError(STORE, f"find {target.secret.path}", *metadata.path_problem)
     except ServiceError as error:
         # Other targets still need what the ledger says, before they disable a key.
-        if observed_ledger.ledger is not None:
-            context.fleet.index.record_ledger_entries(target, observed_ledger.ledger)
-        index_served_key_from_ledger(
-            context, target, observed_ledger.ledger, record.vault_time, error
-        )
+        if ledger is not None:
+            context.fleet.index.record_ledger_entries(target, ledger)
+        index_served_key_from_ledger(context, target, ledger, record.vault_time, error)
         raise
     if request is not None and observed_ledger.error is None:
-        request = request.with_baseline(
-            observed_ledger.ledger, metadata.version, metadata.created_time
-        )
+        request = request.with_baseline(ledger, metadata.version, metadata.created_time)
     outgoing_keys: tuple[TrackedKey, ...] = ()
     is_emergency = request is not None and request.compromised
     # An emergency does not wait for reads of unconfigured fields and targets.
-    if observed_ledger.ledger is not None and not is_emergency:
-        outgoing_keys = _select_outgoing_keys(target, observed_ledger.ledger)
+    if ledger is not None and not is_emergency:
+        outgoing_keys = _select_outgoing_keys(target, ledger)
     unmanaged_refs = {key.hash: find_unmanaged_refs(context, target, key) for key in outgoing_keys}
     vault_now = max(record.vault_time, metadata.vault_time)
     deletion_time = metadata.deletion_time

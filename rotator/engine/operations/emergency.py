@@ -328,13 +328,10 @@ class _EmergencyRotation:
     def _copy_warnings(self, disabled: Collection[RetiringKey]) -> Iterator[str]:
         """Yield a warning if a disabled key is in a known file of a target that gets no new key."""
         context = self._operation.context
+        index = context.fleet.index
         names = {self._operation.name, *(outcome.name for outcome in self._related_outcomes)}
-        delivered = {
-            path for peer in context.fleet.index.find_targets(names) for path in peer.files
-        }
-        others = (
-            target for target in context.fleet.index.all_targets() if target.name not in names
-        )
+        delivered = {path for peer in index.find_targets(names) for path in peer.files}
+        others = (target for target in index.all_targets() if target.name not in names)
         digests = {key.value_sha256 for key in disabled}
         files = inspect_as_sources(context, others, excluding=delivered)
         if paths := [file.path for file in files if file.digests & digests]:

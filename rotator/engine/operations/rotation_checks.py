@@ -16,6 +16,7 @@ from rotator.engine.operations.outcome import (
     baseline_key,
     confirm_published,
     failure_outcome,
+    finding_outcome,
 )
 from rotator.engine.reconcile import ReconcileReport
 
@@ -111,13 +112,7 @@ def check_blocked(
                 request is None or not request.names_target
             )
             result_code = ResultCode.HELD if is_skipped else ResultCode.ATTENTION
-            return Outcome(
-                operation.name,
-                result_code,
-                old_hash,
-                reason=finding.reason,
-                detail=finding.sentence,
-            )
+            return replace(finding_outcome(operation, finding, old_hash), verdict=result_code)
     return None
 
 

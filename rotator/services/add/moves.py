@@ -11,18 +11,10 @@ from pathlib import Path, PurePath
 
 from rotator.config.editor import describe_hook, render_hook_label
 from rotator.config.targets import HookTable
+from rotator.regular_files import is_gone
 from rotator.services.add.model import FileMove, HookMove, TargetPlan
 
 _ABSOLUTE_PATH = re.compile(r"/[^\s'\";&|<>()]+")
-
-
-def is_gone(path: str | Path) -> bool:
-    """Return whether a path is known not to exist. A path that this user cannot see may exist."""
-    try:
-        Path(path).stat()
-    except OSError as error:
-        return isinstance(error, FileNotFoundError | NotADirectoryError)
-    return False
 
 
 def match_moved_files(listed: Sequence[str], new: Sequence[str]) -> tuple[FileMove, ...]:

@@ -27,6 +27,7 @@ from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import HookEvent, SecretRef
 from rotator.errors import Problem
+from rotator.regular_files import is_gone
 from rotator.services.add.command_advice import choose_hook_path, list_command_warnings
 from rotator.services.add.key_files import KeyFile, find_same_file
 from rotator.services.add.model import (
@@ -38,12 +39,7 @@ from rotator.services.add.model import (
     TargetOrigin,
     TargetPlan,
 )
-from rotator.services.add.moves import (
-    is_gone,
-    list_move_warnings,
-    match_moved_files,
-    plan_hook_moves,
-)
+from rotator.services.add.moves import list_move_warnings, match_moved_files, plan_hook_moves
 from rotator.services.add.ownership import Inventory, assign_keys, format_key_problem
 from rotator.services.add.state import StoredTarget
 
@@ -339,11 +335,10 @@ def _plan_hook_change(
 ) -> HookChange:
     """Return the requested hook with the existing hook that it repeats or replaces."""
     name = hook.target
+    call = (*SHELL, hook.command)
     candidates = {index: table for index, table in hooks.items() if table.push is hook.is_push}
     for index, table in candidates.items():
-        if table.call == (*SHELL, hook.command) and find_same_file(
-            hook.directory, [str(table.directory)]
-        ):
+        if table.call == call and find_same_file(hook.directory, [str(table.directory)]):
             is_outdated = table.targets == (name,) and _needs_new_path(table, hook)
             return HookChange(hook, index, hook.command if is_outdated else None)
     # A label has the path as the target's `files` spells it, which may be through another link.
@@ -359,11 +354,7 @@ def _plan_hook_change(
     listed_labels = set(map(render_hook_label, _list_files(given, name)))
     for index, table in candidates.items():
         is_own = table.targets == (name,) and is_hook_label(labels[index])
-        is_left_over = (
-            table.call == (*SHELL, hook.command)
-            if hook.is_push
-            else labels[index] not in listed_labels
-        )
+        is_left_over = table.call == call if hook.is_push else labels[index] not in listed_labels
         if is_own and is_left_over and table.directory and is_gone(table.directory):
             return HookChange(hook, index, describe_hook(table))
     return HookChange(hook)

@@ -104,11 +104,7 @@ def read_recent_entries(
     Only the last 90 days are searched. A target's list is empty if there is no audit file, or if it
     cannot be read.
     """
-    from rotator.adapters.audit.history import (
-        REPORTED_LEDGER_CHANGES,
-        build_history_entries,
-        merge_related_entries,
-    )
+    from rotator.adapters.audit import history
     from rotator.adapters.audit.reader import open_audit_history
 
     entries: list[HistoryEntry] = []
@@ -116,9 +112,9 @@ def read_recent_entries(
         with suppress(OSError):  # log rotation may remove a file, and these entries are optional
             trail = open_audit_history(config.audit.path, now - _RECENT_PERIOD)
             events = trail.read_outcomes(
-                ledgers, REPORTED_LEDGER_CHANGES, max_bytes=_MAX_RECENT_BYTES
+                ledgers, history.REPORTED_LEDGER_CHANGES, max_bytes=_MAX_RECENT_BYTES
             )
-            entries = merge_related_entries(build_history_entries(events), ledgers)
+            entries = history.merge_related_entries(history.build_history_entries(events), ledgers)
     return {
         name: [entry for entry in entries if entry.target == name][-_MAX_RECENT_ENTRIES:]
         for name in ledgers
@@ -133,16 +129,13 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
     targets. A failure to read ledgers is returned in `vault_error`, and a missing or unreadable
     part of the audit trail in `gap`.
     """
-    from rotator.adapters.audit.history import (
-        REPORTED_LEDGER_CHANGES,
-        build_history_entries,
-        merge_related_entries,
-    )
+    from rotator.adapters.audit import history
     from rotator.adapters.audit.reader import AuditHistory, open_audit_history
 
     path = runtime.config.audit.path
     trail = open_audit_history(path, since) if path is not None else AuditHistory()
-    audit_entries = build_history_entries(trail.read_outcomes(names, REPORTED_LEDGER_CHANGES))
+    events = trail.read_outcomes(names, history.REPORTED_LEDGER_CHANGES)
+    audit_entries = history.build_history_entries(events)
     trail_start = trail.oldest_event_at
     covers_period = trail_start is not None and trail_start <= since
     is_complete = covers_period or trail.is_complete
@@ -154,7 +147,7 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
     )
     older_entries = [] if covers_period else _build_older_entries(ledgers, since, trail_start)
     latest = {name: versions[-1] for name, versions in ledgers.items() if versions}
-    entries = [*older_entries, *merge_related_entries(audit_entries, latest)]
+    entries = [*older_entries, *history.merge_related_entries(audit_entries, latest)]
 
     gap = None
     if older_entries or not is_complete or trail.unreadable_files:

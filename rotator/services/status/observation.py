@@ -25,7 +25,11 @@ from rotator.engine.context import Context
 from rotator.engine.observation.attachments import with_current_attachments
 from rotator.engine.observation.fleet_sync import sync_with_fleet
 from rotator.engine.observation.inheritance import find_failed_reads
-from rotator.engine.observation.key_listing import AccountListing, list_account_keys
+from rotator.engine.observation.key_listing import (
+    AccountListing,
+    collect_workspaces,
+    list_account_keys,
+)
 from rotator.engine.observation.key_watch import update_dead_keys
 from rotator.engine.observation.observe import (
     Observation,
@@ -208,16 +212,14 @@ class _SharedObservation:
         Also records in the fleet which served keys are invalid, and which workspaces are gone.
         """
         snapshots = [target.stored for target in self._readable]
-        workspaces = {
-            workspace for snapshot in snapshots for workspace in snapshot.list_workspaces()
-        }
+        workspaces = collect_workspaces(snapshots)
         workspaces |= {
             group.key.workspace_id
             for group in self._config.groups
             if group.key.workspace_id is not None
         }
         try:
-            self._listing = list_account_keys(self._context, frozenset(workspaces))
+            self._listing = list_account_keys(self._context, workspaces)
         except ServiceError as error:
             self._lookup_errors.append(error)
             return
