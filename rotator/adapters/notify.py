@@ -14,7 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, wait
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cache
@@ -27,6 +27,7 @@ from rotator.network.connector import connect
 from rotator.network.failures import describe_network_error
 from rotator.network.sanitize import sanitize_message
 from rotator.network.tls import create_tls_context
+from rotator.network.urls import is_http_url
 from rotator.secret import MASK, Secret
 
 _MAX_PAGER_BODY_CHARS = 1024
@@ -259,10 +260,8 @@ def send_to_url(url: Secret, title: str, text: str) -> str:
 
 def find_ping_url_problem(url: Secret) -> str:
     """Return why a URL cannot be pinged, or "" if it can."""
-    with suppress(ValueError):
-        parts = urlsplit(url.reveal())
-        if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
-            return ""
+    if is_http_url(url.reveal()):
+        return ""
     return "the ping URL must have the form https://HOST/PATH or http://HOST/PATH"
 
 

@@ -88,10 +88,8 @@ class AccountWatcher:
 
         If the read fails or names another installation, the context is returned unchanged.
         """
-        if not any(
-            snapshot.observed_ledger.ledger and snapshot.observed_ledger.ledger.unexplained
-            for snapshot in snapshots
-        ):
+        ledgers = (snapshot.observed_ledger.ledger for snapshot in snapshots)
+        if not any(ledger and ledger.unexplained for ledger in ledgers):
             return context
         try:
             identity = self._read_identity()

@@ -144,9 +144,7 @@ class AttachmentsApi:
         operation = f"assign the {place} to a key"
         path = f"/guardrails/{place.id}/assignments/keys"
         body = {"key_hashes": [key_hash]}
-        response = self._request(
-            operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
-        )
+        response = self._write(operation, "POST", path, body, seconds)
         # OpenRouter silently skips a key that it does not know yet.
         if response.get("assigned_count") != 1:
             raise TransientError(SERVICE, operation, _KEY_NOT_VISIBLE_MESSAGE)
@@ -161,9 +159,7 @@ class AttachmentsApi:
             operation = f"remove a key from the {place}"
             body = {"key_hashes": [key_hash]}
             path = f"/guardrails/{place.id}/assignments/keys/remove"
-            self._request(
-                operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
-            )
+            self._write(operation, "POST", path, body, seconds)
             return
         replacement = frozenset({new} if new is not None else ())
 
@@ -177,6 +173,14 @@ class AttachmentsApi:
         operation = f"read the allowlist of the {attachment}"
         parse = partial(_parse_allowlist, _ALLOWLIST_FIELDS[attachment.kind])
         return self._request(operation, _allowlist_path(attachment), parse, seconds=seconds)
+
+    def _write(
+        self, operation: str, method: str, path: str, body: Mapping[str, Any], seconds: float
+    ) -> Mapping[str, Any]:
+        """Send a change, and return the body of the successful response."""
+        return self._request(
+            operation, path, _parse_success_body, seconds=seconds, method=method, body=body
+        )
 
     def _update_allowlist(
         self,
@@ -218,14 +222,7 @@ class AttachmentsApi:
                     raise TransientError(SERVICE, operation, _KEY_NOT_VISIBLE_MESSAGE)
                 try:
                     body = {field: sorted(desired)}
-                    self._request(
-                        operation,
-                        path,
-                        _parse_success_body,
-                        seconds=time_left(),
-                        method="PATCH",
-                        body=body,
-                    )
+                    self._write(operation, "PATCH", path, body, time_left())
                 except RejectedError as error:
                     is_bad_request = error.status == 400
                     newly_deleted = {

@@ -299,13 +299,11 @@ def _advance_schedules(
     the scheduled settings are no longer valid, only the scheduled state is applied, and the other
     schedules are dropped. A `customer` of None, who is new, gives None.
     """
-    if (
-        customer is not None
-        and customer.limit_increase is not None
-        and customer.limit_increase.until <= now
-    ):
+    if customer is None:
+        return None
+    if customer.limit_increase is not None and customer.limit_increase.until <= now:
         customer = replace(customer, limit_increase=None)
-    if customer is not None and customer.schedules:
+    if customer.schedules:
         state_schedule = {
             setting: schedule
             for setting, schedule in customer.schedules.items()

@@ -22,9 +22,13 @@ from rotator.core.model.actions import (
     UpdateLedger,
     WithdrawField,
 )
-from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.claims import build_claim
-from rotator.core.planner.retirement import plan_retirement
+from rotator.core.planner.retirement import (
+    plan_record_disabled,
+    plan_retirement,
+    to_local_wake_time,
+)
 from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import compute_deactivation, compute_desired_state
 from rotator.core.rules.drain import get_retirement_policy
@@ -117,9 +121,7 @@ def _plan_key_deactivation(
         # Retirement confirms that a missing old key was deleted. A served key may have been
         # disabled manually, and recording that as rotator's disable would enable it on resume.
         return Plan(deactivation.why)
-    return Plan(
-        deactivation.why, UpdateLedger(edits.RecordKeyDisabled(key.hash, snapshot.latest_now))
-    )
+    return plan_record_disabled(snapshot, key.hash, deactivation.why)
 
 
 def _plan_cleanup(
@@ -142,9 +144,7 @@ def _plan_cleanup(
     if why is Reason.ENDED and snapshot.ledger.served is not None:
         quarantine_ends = deactivation.at + get_retirement_policy(snapshot).quarantine
         if snapshot.earliest_now < quarantine_ends:
-            wake_times.append(
-                snapshot.now + (quarantine_ends - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
-            )
+            wake_times.append(to_local_wake_time(snapshot, quarantine_ends))
         elif snapshot.secret.live and snapshot.target.is_configured:
             if (value := snapshot.secret.value) is None:
                 return Plan(why, needs=(NeedSecretValue(),))

@@ -105,7 +105,7 @@ def _plan_retiring_key(  # noqa: C901
             return Plan.from_blocker(blocker, wake_at=compute_blocker_expiry(snapshot, blocker))
         allowed_at = _find_next_allowed_time(snapshot.target, snapshot.earliest_now, entry, desired)
         if allowed_at > now:
-            return Plan(Reason.NOT_DUE, wake_at=_to_local_wake_time(snapshot, allowed_at))
+            return Plan(Reason.NOT_DUE, wake_at=to_local_wake_time(snapshot, allowed_at))
         if lookup is None:
             return Plan(desired.why, needs=(NeedKeyLookup(entry.hash),))
         if lookup.key is None:
@@ -136,7 +136,7 @@ def _plan_retiring_key(  # noqa: C901
             until = min(until, baseline_at)
     if until is not None and entry.first_since is not None and now < deadline:
         until = min(until, deadline)  # the deadline can fall within a restarted grace period
-    wake_at = _to_local_wake_time(snapshot, until) if until is not None else None
+    wake_at = to_local_wake_time(snapshot, until) if until is not None else None
     return Plan(desired.why, findings=findings, wake_at=wake_at)
 
 
@@ -208,15 +208,18 @@ def _plan_if_invalid(snapshot: Snapshot, entry: RetiringKey) -> Plan | None:
     if lookup.key is None:
         return _plan_missing_key(snapshot, entry)
     if lookup.key.disabled:
-        return Plan(
-            Reason.DISABLED, UpdateLedger(edits.RecordKeyDisabled(entry.hash, snapshot.latest_now))
-        )
+        return plan_record_disabled(snapshot, entry.hash, Reason.DISABLED)
     if entry.secret_recreated:  # otherwise the mark is in another target's ledger
         return Plan(Reason.EXPIRED, UpdateLedger(edits.clear_secret_recreated(entry.hash)))
     return None
 
 
-def _to_local_wake_time(snapshot: Snapshot, until: datetime) -> datetime:
+def plan_record_disabled(snapshot: Snapshot, key_hash: str, reason: Reason) -> Plan:
+    """Plan to record that a key was found disabled."""
+    return Plan(reason, UpdateLedger(edits.RecordKeyDisabled(key_hash, snapshot.latest_now)))
+
+
+def to_local_wake_time(snapshot: Snapshot, until: datetime) -> datetime:
     """Return the local time at which the earlier of the two clocks will have passed `until`."""
     return snapshot.now + (until - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
 
@@ -336,9 +339,7 @@ def _plan_disable_or_delete(
     if key.disabled:
         # An operator or an interrupted process disabled it. The quarantine starts now, because the
         # time of that disable is not known.
-        return Plan(
-            desired.why, UpdateLedger(edits.RecordKeyDisabled(entry.hash, snapshot.latest_now))
-        )
+        return plan_record_disabled(snapshot, entry.hash, desired.why)
     claim = build_claim(snapshot, ClaimKind.DISABLE, desired.why, entry.hash)
     return Plan(desired.why, DisableOldKey(claim, entry.secret), urgent=entry.compromised)
 

@@ -92,13 +92,12 @@ def plan_rollback(snapshot: Snapshot, rollback: RollbackSelection) -> Plan:
         is not KeyState.ENABLED
     ):
         return Plan.from_blocker(Finding(Reason.NO_OLDER_KEY, _COMPROMISED_KEY_HINT, entry.hash))
+    hint = _format_rotate_hint(snapshot)
     lookup = snapshot.lookups.get(entry.hash)
     if lookup is None:
         return Plan(Reason.ROLLED_BACK, needs=(NeedKeyLookup(entry.hash),))
     if lookup.key is None or find_invalid_reason(lookup.key, snapshot.latest_now) is Reason.EXPIRED:
-        return Plan.from_blocker(
-            Finding(Reason.OLD_KEY_GONE, _format_rotate_hint(snapshot), entry.hash)
-        )
+        return Plan.from_blocker(Finding(Reason.OLD_KEY_GONE, hint, entry.hash))
     if lookup.key.disabled and not entry.disable_claimed and rollback.is_auto_selected:
         # The key may have been disabled after a leak that a restored ledger does not record.
         override_hint = (
@@ -110,9 +109,7 @@ def plan_rollback(snapshot: Snapshot, rollback: RollbackSelection) -> Plan:
     if unread_versions:
         return Plan(Reason.ROLLED_BACK, needs=(NeedSecretVersions(unread_versions),))
     if version is None:
-        return Plan.from_blocker(
-            Finding(Reason.VALUE_GONE, _format_rotate_hint(snapshot), entry.hash)
-        )
+        return Plan.from_blocker(Finding(Reason.VALUE_GONE, hint, entry.hash))
     claim = build_claim(snapshot, ClaimKind.ROLLBACK, Reason.ROLLED_BACK, entry.hash)
     claim = replace(claim, lost_limit=detect_lost_limit(snapshot, entry))
     action = RollBackKey(claim, version, enable=lookup.key.disabled)

@@ -56,15 +56,9 @@ def find_spend_anomalies(
             ((spent.monthly or 0.0) - today, days_this_month),
         ]
         if last_month is not None:
-            spent_last_month = last_month.targets.get(name, SpendAmount())
-            periods.append(
-                (
-                    spent_last_month.byok
-                    if only_byok
-                    else spent_last_month.credits + spent_last_month.byok,
-                    _DAYS_PER_MONTH,
-                )
-            )
+            amount = last_month.targets.get(name, SpendAmount())
+            spent_last_month = amount.byok if only_byok else amount.credits + amount.byok
+            periods.append((spent_last_month, _DAYS_PER_MONTH))
         if description := _describe_anomaly(today, periods):
             anomalies[name] = description
     return anomalies

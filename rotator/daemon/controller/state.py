@@ -161,11 +161,8 @@ class DaemonState:
 
     def question(self) -> str | None:
         """Return the question that an operator must answer before the daemon can start, or None."""
-        return (
-            str(self.startup_error)
-            if isinstance(self.startup_error, OperatorActionRequiredError)
-            else None
-        )
+        error = self.startup_error
+        return str(error) if isinstance(error, OperatorActionRequiredError) else None
 
     def waits_for(self) -> str | None:
         """Return what blocks all work (Vault, OpenRouter or an operator), for display, or None.

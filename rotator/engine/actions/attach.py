@@ -408,6 +408,7 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
     guardrail_changed = has_guardrail_changed(ledger, settings)
     # The planner repairs only a served key.
     assert served is not None
+    workspace = served.workspace
     if guardrail_changed:
         # A change of the configuration can affect thousands of targets at the same time.
         acquire_write_permit(attempt)
@@ -415,11 +416,7 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
         force_refresh = served.unguarded or not guardrail_changed
         since = published_at_monotonic(context, snapshot)
         listings = read_attachment_listings(
-            context,
-            served.workspace,
-            _READ_TIMEOUT_SECONDS,
-            since=since,
-            force_refresh=force_refresh,
+            context, workspace, _READ_TIMEOUT_SECONDS, since=since, force_refresh=force_refresh
         )
         if (
             guardrail_changed
@@ -468,14 +465,12 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
         if not guardrail_changed and (served.unguarded or filter_guardrails(to_attach)):
             old_key = ledger.find_last_retired_key()
             _detach_removed_mirrors(
-                attempt, old_key, served.hash, served.workspace, _REPAIR_TIMEOUT_SECONDS
+                attempt, old_key, served.hash, workspace, _REPAIR_TIMEOUT_SECONDS
             )
         current = to_attach | (current - to_detach)
         # Update the cache directly, because OpenRouter's listings may lag behind.
         update_cached_attachments(context, served, current)
-        missing = narrow_missing_restrictions(
-            attempt, served.workspace, current, _READ_TIMEOUT_SECONDS
-        )
+        missing = narrow_missing_restrictions(attempt, workspace, current, _READ_TIMEOUT_SECONDS)
     except ServiceError as error:
         retry_after = error.retry_after
         raise ActionFailedError(Reason.UNGUARDED, str(error), retry_after=retry_after) from None

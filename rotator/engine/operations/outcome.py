@@ -158,11 +158,8 @@ def baseline_key(request: OperatorRequest | None) -> str | None:
 
     The result is None without a request or a baseline, and if no key was served.
     """
-    return (
-        request.baseline.served_hash
-        if request is not None and request.baseline is not None
-        else None
-    )
+    baseline = request.baseline if request is not None else None
+    return baseline.served_hash if baseline is not None else None
 
 
 def describe_blocker(report: ReconcileReport) -> str:

@@ -108,6 +108,14 @@ def append_audit_event(context: Context, event: Event, retry_seconds: float = 0.
             context.clock.sleep(_RETRY_INTERVAL_SECONDS)
 
 
+def build_store_intent(context: Context, change: str) -> Event:
+    """Return the intent of a change to the whole store, such as a move."""
+    from rotator.events import LedgerChange, Phase
+
+    op = f"{context.new_id()}/{change}"
+    return LedgerChange(phase=Phase.INTENT, op=op, change=change, base_version=0)
+
+
 def audit_command(
     context: Context,
     command: str,

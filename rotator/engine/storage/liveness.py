@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.model.liveness import (
@@ -21,7 +21,12 @@ from rotator.core.model.liveness import (
 from rotator.core.model.run_history import RunHistory
 from rotator.engine.context import Context, log
 from rotator.engine.storage.usage_reports import spend_document_name
-from rotator.errors import AuditUnavailableError, CheckAndSetConflictError, ServiceError
+from rotator.errors import (
+    AuditUnavailableError,
+    CheckAndSetConflictError,
+    OperatorActionRequiredError,
+    ServiceError,
+)
 from rotator.ports import LedgerRecord, LedgerStore
 
 LIVENESS_DOCUMENT = spend_document_name("last-run")
@@ -137,3 +142,11 @@ def _decode_last_run(record: LedgerRecord) -> LastRun | None:
         return LastRun.from_json(record.document) if record.document is not None else None
     except (ValueError, TypeError, KeyError):
         return None
+
+
+def require_stopped_daemon(last_run: LastRun | None, description: str, now: datetime) -> None:
+    """Raise `OperatorActionRequiredError` if the result of `read_last_run` shows a daemon."""
+    if last_run is not None and last_run.is_daemon_running(now):
+        raise OperatorActionRequiredError(
+            f"{description}: stop it first. If it was killed, run this command again in ten minutes"
+        )

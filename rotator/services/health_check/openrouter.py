@@ -52,12 +52,9 @@ def _evaluate_management_key(name: str, key_info: KeySelfInfo, now: datetime) ->
         return CheckResult(name, True, "accepted, does not expire")
     remaining = key_info.expires_at - now
     detail = f"accepted, expires in {format_age(remaining.total_seconds())}"
-    hint = (
-        "create a new management key before this one expires"
-        if remaining < EXPIRY_WARNING_PERIOD
-        else ""
-    )
-    return CheckResult(name, True, detail, hint, warning=remaining < EXPIRY_WARNING_PERIOD)
+    expires_soon = remaining < EXPIRY_WARNING_PERIOD
+    hint = "create a new management key before this one expires" if expires_soon else ""
+    return CheckResult(name, True, detail, hint, warning=expires_soon)
 
 
 def check_credit(runtime: Runtime) -> Iterator[CheckResult]:

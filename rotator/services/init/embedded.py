@@ -273,12 +273,9 @@ def _plan_import(
         plan.new_secrets[path] = SecretFields(
             {assignment.variable: assignment.value.reveal() for assignment in group}
         )
-        plan.locations += [
-            KeyLocation(path, assignment.variable, assignment.key_hash) for assignment in group
-        ]
-        plan.destinations += [
-            (assignment, SecretRef(path, assignment.variable)) for assignment in group
-        ]
+        for assignment in group:
+            plan.locations.append(KeyLocation(path, assignment.variable, assignment.key_hash))
+            plan.destinations.append((assignment, SecretRef(path, assignment.variable)))
     return plan
 
 

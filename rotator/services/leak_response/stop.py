@@ -149,14 +149,9 @@ class KeyStopper:
         replacement is attempted for another installation's key, if the disable had no effect, if
         the strategy has no targets at risk, or if no targets are loaded.
         """
-        result = self._disable(
-            StopResult(stopped=False, targets_without_key=strategy.targets_at_risk)
-        )
-        may_be_served = (
-            isinstance(strategy, DisableStrategy)
-            and strategy.targets_at_risk
-            and self._scope.targets
-        )
+        at_risk = strategy.targets_at_risk
+        result = self._disable(StopResult(stopped=False, targets_without_key=at_risk))
+        may_be_served = isinstance(strategy, DisableStrategy) and at_risk and self._scope.targets
         if not (result.stopped and may_be_served):
             return result
         configured = {target.name for target in self._scope.targets}

@@ -213,11 +213,8 @@ class _SharedObservation:
         """
         snapshots = [target.stored for target in self._readable]
         workspaces = collect_workspaces(snapshots)
-        workspaces |= {
-            group.key.workspace_id
-            for group in self._config.groups
-            if group.key.workspace_id is not None
-        }
+        configured = (group.key.workspace_id for group in self._config.groups)
+        workspaces |= {workspace for workspace in configured if workspace is not None}
         try:
             self._listing = list_account_keys(self._context, workspaces)
         except ServiceError as error:

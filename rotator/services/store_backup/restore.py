@@ -23,9 +23,13 @@ from rotator.core.formatting import format_timestamp
 from rotator.core.model.outcome import Outcome
 from rotator.core.model.request import OperatorRequest
 from rotator.engine.operations.rotate import rotate_key
-from rotator.engine.storage.audit import audit_attention, audit_command, run_audited
+from rotator.engine.storage.audit import (
+    audit_attention,
+    audit_command,
+    build_store_intent,
+    run_audited,
+)
 from rotator.errors import STORE, RejectedError, RotatorError, ServiceError
-from rotator.events import LedgerChange, Phase
 from rotator.services.common.connection import Caller, current_operator, open_runtime
 from rotator.services.common.errors import CancelledError, InvalidRequestError
 from rotator.services.common.operation_runner import run_operations
@@ -164,9 +168,7 @@ def _replace_store(
         audit_command(context, "store restore", None, current_operator(), detail)
         for name in (*report.waiting, *report.waiting_unlisted):
             audit_attention(context, name, _WAITING_DETAIL)
-        intent = LedgerChange(
-            phase=Phase.INTENT, op=f"{context.new_id()}/restore", change="restore", base_version=0
-        )
+        intent = build_store_intent(context, "restore")
         replaced = run_audited(context, intent, partial(staged.install, context.clock.now()))
     return RestoreResult(plan, report, replaced)
 

@@ -19,10 +19,9 @@ from rotator.config import Config
 from rotator.core.formatting import format_names
 from rotator.engine.context import ledger_document_name, walk_documents
 from rotator.engine.installation import read_installation
-from rotator.engine.storage.audit import audit_command, run_audited
-from rotator.engine.storage.liveness import read_last_run
+from rotator.engine.storage.audit import audit_command, build_store_intent, run_audited
+from rotator.engine.storage.liveness import read_last_run, require_stopped_daemon
 from rotator.errors import OperatorActionRequiredError, RotatorError
-from rotator.events import LedgerChange, Phase
 from rotator.services.common.connection import Caller, current_operator, open_runtime
 from rotator.services.common.errors import CancelledError, InvalidRequestError
 from rotator.wiring.mode import Mode
@@ -121,9 +120,7 @@ def move_store(
             runtime.audit_start(context)
             detail = f"from {plan.source} to {plan.destination}"
             audit_command(context, destination.command, None, current_operator(), detail)
-            intent = LedgerChange(
-                phase=Phase.INTENT, op=f"{context.new_id()}/move", change="move", base_version=0
-            )
+            intent = build_store_intent(context, "move")
             warnings = run_audited(
                 context,
                 intent,
@@ -183,10 +180,7 @@ def _make_plan(
             f"there is no state to move in {directory}: check `store.path` in {config.source}"
         )
     last_run, description = read_last_run(source.ledgers, config.rules) or (None, "")
-    if last_run is not None and last_run.is_daemon_running(SystemClock().now()):
-        raise OperatorActionRequiredError(
-            f"{description}: stop it first. If it was killed, run this command again in ten minutes"
-        )
+    require_stopped_daemon(last_run, description, SystemClock().now())
     folder = ledger_document_name("")
     targets = 0
     old_keys = 0

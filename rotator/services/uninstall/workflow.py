@@ -19,11 +19,10 @@ from rotator.engine.observation.ledgers import parse_ledger_record
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import resync
-from rotator.engine.storage.audit import audit_command, run_audited
-from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, read_last_run
+from rotator.engine.storage.audit import audit_command, build_store_intent, run_audited
+from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, read_last_run, require_stopped_daemon
 from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT, sync_write_count
 from rotator.errors import OperatorActionRequiredError, RotatorError
-from rotator.events import LedgerChange, Phase
 from rotator.ports import LedgerStore
 from rotator.services.common.connection import (
     Caller,
@@ -166,14 +165,8 @@ def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> Unins
     """
     config = runtime.config
     liveness, description = read_last_run(runtime.ledgers, config.rules) or (None, "")
-    if (
-        liveness is not None
-        and liveness.is_daemon_running(runtime.clock.now())
-        and not allow_daemon
-    ):
-        raise OperatorActionRequiredError(
-            f"{description}: stop it first. If it was killed, run this command again in ten minutes"
-        )
+    if not allow_daemon:
+        require_stopped_daemon(liveness, description, runtime.clock.now())
     if not (documents := _list_documents(runtime.ledgers)):
         return None
     context = runtime.context()
@@ -267,8 +260,7 @@ def _execute_plan(
         map_in_threads(workers, runtime.ledgers.remove, documents[1:-1])
         runtime.ledgers.remove(documents[-1])
 
-    op = f"{context.new_id()}/uninstall"
-    intent = LedgerChange(phase=Phase.INTENT, op=op, change="uninstall", base_version=0)
+    intent = build_store_intent(context, "uninstall")
     with explain_missing_capability():
         run_audited(context, intent, remove_documents)
     callbacks.on_documents_removed(len(documents))
