@@ -132,10 +132,8 @@ class AccountWatcher:
         except ServiceError as error:
             # The log filter drops a message whose error is marked, so a repeated error is logged
             # once.
-            error.already_logged, self._last_listing_error = (
-                error.detail == self._last_listing_error,
-                error.detail,
-            )
+            error.already_logged = error.detail == self._last_listing_error
+            self._last_listing_error = error.detail
             if isinstance(error, UnauthorizedError):
                 context.rate_limiter.block_writes(str(error))
                 _log.error("all changes are stopped: %s", error)
@@ -199,10 +197,8 @@ class AccountWatcher:
             except Exception as error:
                 state.resync_error = type(error).__name__
                 raise
-        self._resync_retry_pending, state.resync_error = (
-            report.listing_error is not None,
-            report.listing_error,
-        )
+        self._resync_retry_pending = report.listing_error is not None
+        state.resync_error = report.listing_error
         if report.listing_error is not None:
             if not state.stop.is_set():
                 _log.warning("resync incomplete, will retry once the account's keys can be listed")

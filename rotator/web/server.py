@@ -156,15 +156,10 @@ def open_listener(host: str, port: int) -> socket.socket:
     """
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
-        address_infos = socket.getaddrinfo(
-            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )
+        info = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
         dual_stack = host == "::" and socket.has_dualstack_ipv6()  # accept IPv4 connections too
         listener = socket.create_server(
-            address_infos[0][4][:2],
-            family=address_infos[0][0],
-            backlog=128,
-            dualstack_ipv6=dual_stack,
+            info[4][:2], family=info[0], backlog=128, dualstack_ipv6=dual_stack
         )
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit this
     except (OSError, UnicodeError) as error:

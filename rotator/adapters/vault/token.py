@@ -114,11 +114,9 @@ class VaultTokenManager:
                 ):
                     return self._cached
                 # If its login failed, share the error, so that not every waiting thread times out.
-                if (
-                    self._last_login_error is not None
-                    and self._last_login_error is not earlier_error
-                ):
-                    raise self._last_login_error
+                login_error = self._last_login_error
+                if login_error is not None and login_error is not earlier_error:
+                    raise login_error
                 return self._log_in()
         changed = now >= self._reread_not_before and self._login.stamp() != cached_token.stamp
         # The token is still valid, so do not wait if another thread is already refreshing it.

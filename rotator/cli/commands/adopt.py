@@ -20,11 +20,7 @@ from rotator.cli.common.session import (
 from rotator.cli.output import echo, print_json, short_hash
 from rotator.config import Config
 from rotator.core.model.outcome import ResultCode
-from rotator.services.rotation.key_operations import (
-    AdoptionRequest,
-    adopt_instance_keys,
-    adopt_target,
-)
+from rotator.services.rotation.key_operations import adopt_instance_keys, adopt_target
 
 
 @click.command()
@@ -77,7 +73,7 @@ def adopt(
         return _adopt_all(config, as_json=as_json)
     name = resolve_name(config, name)
     with interruptible_caller() as caller:
-        results = adopt_target(config, AdoptionRequest(name, timeout), caller)
+        results = adopt_target(config, name, timeout, caller)
     (outcome,) = results.outcomes
     is_new = outcome.verdict is ResultCode.ADOPTED
     status = "is managed by rotator now" if is_new else "was created by rotator"

@@ -18,15 +18,11 @@ from rotator.cli.common.session import (
 )
 from rotator.cli.output import echo, warn
 from rotator.config import Config
+from rotator.core.customers.group import Group
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.reasons import Reason
 from rotator.core.target import parse_customer_ref
-from rotator.services.rotation.holds import (
-    GroupReleaseRequest,
-    ReleaseRequest,
-    release_group,
-    release_target,
-)
+from rotator.services.rotation.holds import release_group, release_target
 
 
 @click.command()
@@ -55,9 +51,9 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
     name = resolve_name(config, name)
     for group in config.groups:
         if group.name == name:
-            return _release_group(config, GroupReleaseRequest(group, timeout))
+            return _release_group(config, group, timeout)
     with interruptible_caller() as caller:
-        results = release_target(config, ReleaseRequest(name, timeout), caller)
+        results = release_target(config, name, timeout, caller)
     (outcome,) = results.outcomes
     customer = parse_customer_ref(name)
     if customer is not None and outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
@@ -70,9 +66,9 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
     )
 
 
-def _release_group(config: Config, request: GroupReleaseRequest) -> int:
+def _release_group(config: Config, group: Group, timeout: timedelta | None) -> int:
     """Release a group, print which customers were approved or retried, and return the exit code."""
-    name = request.group.name
+    name = group.name
 
     def print_customers(verb: str, customers: tuple[str, ...]) -> None:
         echo(
@@ -80,7 +76,7 @@ def _release_group(config: Config, request: GroupReleaseRequest) -> int:
         )
 
     with interruptible_caller() as caller:
-        result = release_group(config, request, caller, partial(print_customers, "released"))
+        result = release_group(config, group, timeout, caller, partial(print_customers, "released"))
     if result.retried:
         print_customers("retried", result.retried)
     if result.released or result.retried:

@@ -94,10 +94,13 @@ def _customer_lines(customer: Customer, now: datetime) -> Iterator[tuple[str, st
     """Yield (label, text) for a customer's plan, temporary limit increase and scheduled changes."""
     if customer.plan is not None:
         yield "plan", customer.plan
-    increase = customer.limit_increase
-    if increase is not None:
-        limit = "no limit" if increase.limit == inf else format_money(increase.limit)
-        yield "increase", f"{limit} until {format_utc_day(increase.until)}"
+    if customer.limit_increase is not None:
+        limit = (
+            "no limit"
+            if customer.limit_increase.limit == inf
+            else format_money(customer.limit_increase.limit)
+        )
+        yield "increase", f"{limit} until {format_utc_day(customer.limit_increase.until)}"
     if upcoming := format_upcoming_changes(customer.schedules, now):
         yield "upcoming", upcoming
 

@@ -128,27 +128,24 @@ def _plan_report_or_clear(snapshot: Snapshot) -> Plan | None:
     served = snapshot.ledger.served
     if lost is None:
         return None
+    reason = Reason.LIMIT_DIFFERS
     is_expired = (
         lost.reported_at is not None
         and snapshot.earliest_now - lost.reported_at > LOST_LIMIT_RETENTION
     )
     is_limited = served is not None and not _is_unlimited(snapshot, served)
     if is_expired or is_limited or snapshot.target.key.limit is not None:
-        return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(edits.CLEAR_LOST_LIMIT))
+        return Plan(reason, UpdateLedger(edits.CLEAR_LOST_LIMIT))
     if lost.reported_at is not None or served is None:
         return None
     # Confirm the loss first: it may be based on recorded terms, and either key's limit may have
     # been changed in the console since.
     previous = snapshot.find_lookup(lost.key)
     if previous is None or snapshot.find_lookup(served.hash) is None:
-        return Plan(
-            Reason.LIMIT_DIFFERS, needs=(NeedKeyLookup(lost.key), NeedKeyLookup(served.hash))
-        )
+        return Plan(reason, needs=(NeedKeyLookup(lost.key), NeedKeyLookup(served.hash)))
     if previous.key is not None and previous.key.limits_known and previous.key.limit is None:
-        return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(edits.CLEAR_LOST_LIMIT))
-    return Plan(
-        Reason.LIMIT_DIFFERS, UpdateLedger(edits.MarkLostLimitReported(snapshot.latest_now))
-    )
+        return Plan(reason, UpdateLedger(edits.CLEAR_LOST_LIMIT))
+    return Plan(reason, UpdateLedger(edits.MarkLostLimitReported(snapshot.latest_now)))
 
 
 def describe_lost_limit(lost: LostLimit, served: TrackedKey) -> str:

@@ -392,14 +392,9 @@ def _check_key_removed(
     ):
         return
     last_retired = ledger.find_last_retired_key()
-    if (
-        last_retired is not None
-        and last_retired.why is Reason.WITHDRAWN
-        and access is AccessState.ACTIVE
-    ):
-        yield Finding(
-            last_retired.why, f"To create a new key now, run `rotator rotate {target.name}`."
-        )
+    why = last_retired.why if last_retired is not None else None
+    if why is Reason.WITHDRAWN and access is AccessState.ACTIVE:
+        yield Finding(why, f"To create a new key now, run `rotator rotate {target.name}`.")
 
 
 def _build_retiring_status(snapshot: Snapshot, entry: RetiringKey) -> RetiringKeyStatus:

@@ -43,10 +43,8 @@ def find_spend_anomalies(
         only_byok: count only BYOK spending, because a limit bounds the rest.
     """
     anomalies: dict[str, str] = {}
-    days_this_week, days_this_month = (
-        _count_elapsed_days("weekly", usage.observed_at),
-        _count_elapsed_days("monthly", usage.observed_at),
-    )
+    days_this_week = _count_elapsed_days("weekly", usage.observed_at)
+    days_this_month = _count_elapsed_days("monthly", usage.observed_at)
     for name in usage.targets:
         reading = usage.get_target_spending(name)
         spent = reading.byok if only_byok else reading.credits + reading.byok

@@ -75,10 +75,8 @@ class CreditBalance:
         if self.is_exhausted:
             text = "The account's credits are exhausted, so OpenRouter rejects paid requests: buy credits"
             return {"ended": text}
-        if (
-            self.runs_out_at is not None
-            and self.runs_out_at - self.observed_at < _LOW_CREDIT_HORIZON
-        ):
+        runs_out_at = self.runs_out_at
+        if runs_out_at is not None and runs_out_at - self.observed_at < _LOW_CREDIT_HORIZON:
             text = (
                 "The account's credits will run out within a week at the current rate: buy credits"
             )

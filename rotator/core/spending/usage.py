@@ -185,12 +185,8 @@ class UsageSnapshot:
     def find_targets_sharing_key(self, target: str) -> frozenset[str]:
         """Return the other targets that serve the same key."""
         owner = self.attributed_to.get(target, target)
-        return frozenset(
-            {
-                owner,
-                *(name for name, attributed in self.attributed_to.items() if attributed == owner),
-            }
-        ) - {target}
+        sharing = (name for name, attributed in self.attributed_to.items() if attributed == owner)
+        return frozenset({owner, *sharing}) - {target}
 
     def find_undercounted_targets(self, since: datetime) -> frozenset[str]:
         """Return the targets that may have spent more than is recorded since the given time.

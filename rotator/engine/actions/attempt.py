@@ -582,9 +582,8 @@ class ActionAttempt:
         another process therefore records the claim's previous time. Otherwise a hold that cron
         repeats every minute would keep a crashed process's claim alive forever.
         """
-        stored_claim = (
-            self.observed_ledger.ledger.claim if self.observed_ledger.ledger is not None else None
-        )
+        ledger = self.observed_ledger.ledger
+        stored_claim = ledger.claim if ledger is not None else None
         if claim is None or self.claim is not None or claim != stored_claim:
             return claim if claim is None else replace(claim, written_at=None)
         return replace(claim, written_at=claim.written_at or self.observed_ledger.created_time)

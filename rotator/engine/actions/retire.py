@@ -348,18 +348,12 @@ def _recheck_key_if_stale(
     peers_changed = snapshot.peer_entries.get(entry.hash) != attempt.snapshot.peer_entries.get(
         entry.hash
     )
-    if (
-        looked_up_at is not None
-        and now - looked_up_at <= _freshness_window_seconds(attempt)
-        and not peers_changed
-    ):
-        return
-    if (
-        looked_up_at is not None
-        and now - looked_up_at > MAX_OBSERVATION_AGE_SECONDS
-        and entry.removal is not RemovalMode.AT_ONCE
-    ):
-        raise ActionFailedError(Reason.READ_STALE, is_expected=True)
+    if looked_up_at is not None:
+        age = now - looked_up_at
+        if age <= _freshness_window_seconds(attempt) and not peers_changed:
+            return
+        if age > MAX_OBSERVATION_AGE_SECONDS and entry.removal is not RemovalMode.AT_ONCE:
+            raise ActionFailedError(Reason.READ_STALE, is_expected=True)
     look_up_key(attempt.context, attempt.observation, entry.hash)
     key = attempt.snapshot.lookups[entry.hash].key
     if key is None:

@@ -400,8 +400,6 @@ def _probe_served_key(context: Context, observation: Observation) -> None:
     """
     if observation.secret_value is None:
         read_secret_value(context, observation)
-    is_accepted = (
-        observation.secret_value is not None
-        and context.issuer.whoami(observation.secret_value) is not None
-    )
+    value = observation.secret_value
+    is_accepted = value is not None and context.issuer.whoami(value) is not None
     observation.snapshot = replace(observation.snapshot, served_key_accepted=is_accepted)

@@ -53,10 +53,8 @@ def apply_customer_settings(operation: Operation) -> Outcome:
     if target.key.over_limit is OverLimitAction.DISABLE:  # the planner decides that from a listing
         needs = (NeedKeyListing(),)
     satisfy_needs(context, observation, needs)
-    served, detail = (
-        observation.snapshot.ledger.served,
-        describe_exhausted_limit(observation.snapshot),
-    )
+    served = observation.snapshot.ledger.served
+    detail = describe_exhausted_limit(observation.snapshot)
     if served is not None and served.limit_kept:
         detail = f"the limit applies from the next key: run `rotator rotate {target.name}` to apply it now"
     result = check(reconcile(context, target, observation=observation))

@@ -144,7 +144,9 @@ def _decode_last_run(record: LedgerRecord) -> LastRun | None:
         return None
 
 
-def require_stopped_daemon(last_run: LastRun | None, description: str, now: datetime) -> None:
+def require_stopped_daemon(
+    last_run: LastRun | None, description: RunDescription | str, now: datetime
+) -> None:
     """Raise `OperatorActionRequiredError` if the result of `read_last_run` shows a daemon."""
     if last_run is not None and last_run.is_daemon_running(now):
         raise OperatorActionRequiredError(

@@ -40,22 +40,6 @@ class HoldRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class ReleaseRequest:
-    """The target to release, and how long to try (None for the default)."""
-
-    name: str
-    timeout: timedelta | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class GroupReleaseRequest:
-    """The group to release, and how long to try each customer (None for the default)."""
-
-    group: Group
-    timeout: timedelta | None = None
-
-
-@dataclass(frozen=True, slots=True)
 class GroupReleaseResult:
     """The result of releasing a group.
 
@@ -89,10 +73,13 @@ def hold_target(config: Config, request: HoldRequest, caller: Caller) -> Operati
     )
 
 
-def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> OperationResults:
+def release_target(
+    config: Config, name: str, timeout: timedelta | None, caller: Caller
+) -> OperationResults:
     """End a target's hold, clear its failures, and return the outcome.
 
-    For a customer, also approves a deferred stop.
+    For a customer, also approves a deferred stop. `timeout` is how long to try, or None for the
+    default.
 
     Raises:
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
@@ -101,7 +88,7 @@ def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> O
 
     def approve_deferred_stop(runtime: Runtime, context: Context) -> None:
         """For a customer's target, approve any deferred stop, and add the id to `approved`."""
-        if (customer := parse_customer_ref(request.name)) is None:
+        if (customer := parse_customer_ref(name)) is None:
             return
         for group in config.groups:
             if group.name == customer.group:
@@ -114,9 +101,9 @@ def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> O
         config,
         caller,
         Mode.RELEASE,
-        [request.name],
+        [name],
         lambda operation: release_hold(operation, apply_settings=bool(approved)),
-        timeout=request.timeout,
+        timeout=timeout,
         notify_daemons=True,
         prepare=approve_deferred_stop,
     )
@@ -124,7 +111,8 @@ def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> O
 
 def release_group(
     config: Config,
-    request: GroupReleaseRequest,
+    group: Group,
+    timeout: timedelta | None,
     caller: Caller,
     on_released: Callable[[tuple[str, ...]], None],
 ) -> GroupReleaseResult:
@@ -133,12 +121,12 @@ def release_group(
     Returns the ids of the approved and the retried customers, and the outcomes that failed.
 
     Args:
+        timeout: how long to try each customer, or None for the default.
         on_released: receives the customers whose stops were approved, if any, before the retries.
 
     Raises:
         ServiceError, AuditUnavailableError: as `run_operations`.
     """
-    group = request.group
     released: tuple[str, ...] = ()
 
     def approve_deferred_stops(runtime: Runtime, context: Context) -> None:
@@ -160,7 +148,7 @@ def release_group(
         Mode.RELEASE,
         None,
         retry_if_failed,
-        timeout=request.timeout,
+        timeout=timeout,
         notify_daemons=True,
         prepare=approve_deferred_stops,
     )

@@ -20,28 +20,18 @@ from rotator.services.common.operation_runner import OperationResults, run_opera
 from rotator.wiring.mode import Mode
 
 
-@dataclass(frozen=True, slots=True)
-class AdoptionRequest:
-    """The target whose key is to be adopted, and how long to try (None for the default)."""
-
-    name: str
-    timeout: timedelta | None = None
-
-
-def adopt_target(config: Config, request: AdoptionRequest, caller: Caller) -> OperationResults:
+def adopt_target(
+    config: Config, name: str, timeout: timedelta | None, caller: Caller
+) -> OperationResults:
     """Start to manage a target's served key without replacing it, and return the outcome.
+
+    `timeout` is how long to try, or None for the default.
 
     Raises:
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
     return run_operations(
-        config,
-        caller,
-        Mode.ADOPT,
-        [request.name],
-        adopt_key,
-        timeout=request.timeout,
-        notify_daemons=True,
+        config, caller, Mode.ADOPT, [name], adopt_key, timeout=timeout, notify_daemons=True
     )
 
 
