@@ -180,39 +180,30 @@ def _iter_rules(
 ) -> Iterator[VaultPolicyRule]:
     """Yield a rule for each path that the configuration uses. A path can occur more than once."""
     state = vault.state
+
+    def state_rule(document: str, purpose: tuple[str, ...]) -> VaultPolicyRule:
+        return VaultPolicyRule(locate(f"{state}/{document}").data, WRITE_CAPABILITIES, purpose)
+
     for target in config.targets:
         secret = locate(target.secret.path)
         purpose = (f"target {target.name}",)
         yield VaultPolicyRule(secret.data, WRITE_CAPABILITIES, purpose, needed_for_read_only=False)
         yield VaultPolicyRule(secret.metadata, READ_CAPABILITIES, purpose)
-        yield VaultPolicyRule(
-            locate(f"{state}/{ledger_document_name(target.name)}").data, WRITE_CAPABILITIES, purpose
-        )
+        yield state_rule(ledger_document_name(target.name), purpose)
     for group in config.groups:
         purpose = (f"group {group.name}",)
         # In a Vault policy, + matches one path segment, so the rule covers future customers too.
         secret = locate(group.secret.replace(CUSTOMER_PLACEHOLDER, "+"))
         yield VaultPolicyRule(secret.data, WRITE_CAPABILITIES, purpose, needed_for_read_only=False)
         yield VaultPolicyRule(secret.metadata, READ_CAPABILITIES, purpose)
-        ledger = ledger_document_name(f"{group.name}/+")
-        yield VaultPolicyRule(locate(f"{state}/{ledger}").data, WRITE_CAPABILITIES, purpose)
+        yield state_rule(ledger_document_name(f"{group.name}/+"), purpose)
         for path in group.members:
             yield VaultPolicyRule(locate(path).data, WRITE_CAPABILITIES, purpose)
             yield VaultPolicyRule(locate(path).metadata, READ_CAPABILITIES, purpose)
-            yield VaultPolicyRule(
-                locate(f"{state}/{roster_document_name(group, path)}").data,
-                WRITE_CAPABILITIES,
-                purpose,
-            )
-    yield VaultPolicyRule(
-        locate(f"{state}/{INSTALLATION_DOCUMENT}").data, WRITE_CAPABILITIES, ("state",)
-    )
-    yield VaultPolicyRule(
-        locate(f"{state}/{WRITE_COUNT_DOCUMENT}").data, WRITE_CAPABILITIES, ("state",)
-    )
-    yield VaultPolicyRule(
-        locate(f"{state}/{spend_document_name('+')}").data, WRITE_CAPABILITIES, ("spending",)
-    )
+            yield state_rule(roster_document_name(group, path), purpose)
+    yield state_rule(INSTALLATION_DOCUMENT, ("state",))
+    yield state_rule(WRITE_COUNT_DOCUMENT, ("state",))
+    yield state_rule(spend_document_name("+"), ("spending",))
     management_key = config.openrouter.management_key.vault
     if management_key is not None:
         yield VaultPolicyRule(

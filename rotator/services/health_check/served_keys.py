@@ -93,7 +93,7 @@ def check_served_keys(
     if auto_deleted := tuple(row.target.name for row in rows if row.secret_deletion_time):
         detail = f"Vault will automatically delete the key of {format_names(auto_deleted)}, unless rotator rewrites the secret in time"
         hint = "set delete_version_after to 0s for that secret or its engine"
-        yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
+        yield _build_warning(detail, hint)
     yield from _check_limits(rows)
     working, counts = _count_targets(report)
     intentional = "".join(
@@ -106,7 +106,7 @@ def check_served_keys(
         hint = (
             "`rotator plan` shows what the secrets contain. After `rotator run --once`, check again"
         )
-        yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
+        yield _build_warning(detail, hint)
     if not working and not problems and not counts:
         if not unadopted:
             yield CheckResult(_CHECK_NAME, True, "none yet: see `rotator plan`")
@@ -185,7 +185,7 @@ def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
             is_reached = finding.state is TargetState.OVER_LIMIT and not row.target.is_customer
             if is_reached or finding.reason is Reason.BYOK_OVER_LIMIT:
                 detail = f"{name}: {finding.reason.meaning}"
-                yield CheckResult(_CHECK_NAME, True, detail, finding.detail, warning=True)
+                yield _build_warning(detail, finding.detail)
 
 
 def _check_key(row: StatusRow) -> CheckResult | None:
@@ -198,7 +198,7 @@ def _check_key(row: StatusRow) -> CheckResult | None:
         return None
     if problem.is_failure:
         return CheckResult(_CHECK_NAME, False, problem.detail, problem.advice, attention=True)
-    return CheckResult(_CHECK_NAME, True, problem.detail, problem.advice, warning=True)
+    return _build_warning(problem.detail, problem.advice)
 
 
 def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
@@ -253,7 +253,7 @@ def _check_named_targets(
             hint = "`rotator run --once` disables it now"
             if row.view.attention_findings or (row.view.served and row.view.served.is_read_only):
                 hint = f"`rotator status {name}` shows details"
-            yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
+            yield _build_warning(detail, hint)
         elif access is not AccessState.ACTIVE:
             detail = f"{name} is {access}, so all its keys are disabled"
             resume = f"`rotator customer resume {name}` enables them"
@@ -262,7 +262,7 @@ def _check_named_targets(
                 hint = (
                     "to give it a key again, set `key.ends` to a later day, or remove that setting"
                 )
-            yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
+            yield _build_warning(detail, hint)
         elif usage is not None and not usage.remaining:
             detail = f"{name} has spent its limit"
             if usage.limit is not None:
@@ -275,7 +275,7 @@ def _check_named_targets(
                 hint = "raise the key's limit at OpenRouter, or set `limit` in the configuration"
             if row.target.group in primary_groups:
                 hint = f"`rotator customer set {name} --limit USD --until DAY` raises the limit temporarily"
-            yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
+            yield _build_warning(detail, hint)
         elif usage is not None:
             remaining = (
                 "no limit"
@@ -302,15 +302,11 @@ def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckRe
         try:
             key_info = _probe_served_key(context, row)
         except TransientError as error:
-            yield CheckResult(
-                _CHECK_NAME, True, f"failed to check the keys' budgets: {error}", warning=True
-            )
+            yield _build_warning(f"failed to check the keys' budgets: {error}")
             return
         except RejectedError as error:
             if error.is_store_error:
-                yield CheckResult(
-                    _CHECK_NAME, True, f"failed to test the key of {name}: {error}", warning=True
-                )
+                yield _build_warning(f"failed to test the key of {name}: {error}")
                 return
             rejected.append(f"{name} ({error.detail})")
             continue
@@ -377,3 +373,8 @@ def _check_upgrade_effects(report: StatusReport) -> Iterator[CheckResult]:
             detail = "the key inside its text is rotated from now on; the rest of the text is kept"
             hint = f"if another application also reads that text, run `rotator hold {name} --why …`"
             yield CheckResult("upgrade", True, f"{name}: {detail}", hint, warning=True)
+
+
+def _build_warning(detail: str, hint: str = "") -> CheckResult:
+    """Return a result of this check that passes with a warning."""
+    return CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
