@@ -22,7 +22,6 @@ from rotator.cli.common.outcome_output import (
     print_next_steps,
     results_exit_code,
     served_key_json_fields,
-    shorten_hook_failure,
     warn_about_files,
 )
 from rotator.cli.common.session import (
@@ -36,6 +35,7 @@ from rotator.cli.common.session import (
     terminal_caller,
 )
 from rotator.cli.common.status_format import plan_report_to_json, print_global_warnings
+from rotator.cli.common.target_format import shorten_hook_failure
 from rotator.cli.output import echo, escape_controls, print_json, short_hash, warn
 from rotator.config import Config
 from rotator.core.formatting import format_limit, pluralize

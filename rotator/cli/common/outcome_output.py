@@ -7,10 +7,10 @@ from typing import Any
 
 from rotator.cli import exit_codes
 from rotator.cli.common.json_output import outcome_to_json
+from rotator.cli.common.target_format import shorten_hook_failure
 from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
 from rotator.core.formatting import format_names, format_utc_day
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
-from rotator.core.reasons import Reason
 from rotator.core.target import parse_customer_ref
 from rotator.services.common.operation_runner import OperationResults
 
@@ -75,11 +75,6 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
 def format_hook_success(delivery: DeliveryReport) -> str:
     """Return that the hooks succeeded. A user of `add --restart` has never written a hook."""
     return f"its {'restart command' if delivery.has_only_restart else 'hooks'} succeeded"
-
-
-def shorten_hook_failure(description: str) -> str:
-    """Return a description without the general sentence that precedes a hook's or file's error."""
-    return description.removeprefix(f"{Reason.HOOK_FAILED.meaning} ")
 
 
 def warn_about_files(outcomes: Iterable[Outcome]) -> None:

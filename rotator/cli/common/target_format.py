@@ -10,7 +10,6 @@ from typing import Any
 
 from rotator.cli.common.history_format import format_entry
 from rotator.cli.common.json_output import attributes_to_json
-from rotator.cli.common.outcome_output import shorten_hook_failure
 from rotator.cli.output import echo, is_terminal, short_hash
 from rotator.core.customers.scheduled_settings import format_upcoming_changes
 from rotator.core.customers.settings import Customer
@@ -348,3 +347,8 @@ def plan_to_json(
         "findings": _findings_to_json(status),
         "error": str(error) if error is not None else None,
     }
+
+
+def shorten_hook_failure(description: str) -> str:
+    """Return a description without the general sentence that precedes a hook's or file's error."""
+    return description.removeprefix(f"{Reason.HOOK_FAILED.meaning} ")

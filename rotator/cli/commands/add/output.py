@@ -9,9 +9,9 @@ from pathlib import Path
 from rotator.cli.common.outcome_output import (
     format_hook_success,
     print_deliveries,
-    shorten_hook_failure,
 )
 from rotator.cli.common.preview import Row, describe_key, print_rows
+from rotator.cli.common.target_format import shorten_hook_failure
 from rotator.cli.output import echo, short_hash, terminal_width, warn
 from rotator.core.formatting import (
     format_limit,
