@@ -22,7 +22,6 @@ from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
 from rotator.core.target import KeySettings
 from rotator.engine.storage.ledger_changes import _decode_index
-from rotator.ports import LedgerRecord
 from tests.compatibility.stored_state import (
     FIXTURES,
     RELEASES_WITH_STATE,
@@ -96,7 +95,7 @@ def round_trip(file: str, document: Any) -> Any:
         case ["spend", "so-far" | "keys"]:
             return UsageSnapshot.from_json(document).to_json()
         case ["spend", "changed"]:
-            index = _decode_index(LedgerRecord(1, None, datetime.now(UTC), document=document))
+            index = _decode_index(document)
             return {"targets": {name: time.isoformat() for name, time in index.items()}}
         case ["spend", _]:
             return PeriodUsage.from_json(document).to_json()
