@@ -241,6 +241,13 @@ def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
     )
 
 
+def find_setting_warnings(text: str, source: Path, setting: KeyPath) -> tuple[str, ...]:
+    """Return those lines of a valid configuration's `Config.warnings` that are about one setting."""
+    warnings = _ConfigBuilder(tomllib.loads(text), source).warnings()
+    problems = [problem for problem in warnings if problem.path == setting]
+    return format_problems(problems, text, str(source))
+
+
 def _describe_syntax_error(text: str, error: Exception) -> str:
     """Return the part of a TOML syntax error that follows the file name: line, cause and hint."""
     if not isinstance(error, tomllib.TOMLDecodeError):

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from rotator.config import Config
 from rotator.config.editor import read_policy_names, read_target_policies
-from rotator.config.errors import format_key_path
+from rotator.config.load import find_setting_warnings
 from rotator.config.targets import DEFAULT_POLICY_NAME
 from rotator.core.formatting import format_configured_limit
 from rotator.core.spending.limits import has_spent_limit
@@ -97,13 +97,13 @@ def _plan_limit(request: AddRequest, plan: TargetPlan, current: KeySettings) -> 
     return None if (amount, change.reset) == (current.limit, current.limit_reset) else change
 
 
-def list_settings_warnings(plan: AddPlan, edited: Config) -> Iterator[str]:
+def list_settings_warnings(plan: AddPlan, edited: Config, text: str) -> Iterator[str]:
     """Yield a warning for each new setting that is valid, but is probably not intended."""
     settings = {target.name: target.key for target in edited.targets}
     for target in plan.targets:
         if target.period is not None:
-            path = format_key_path(("policy", target.period.policy, "every"))
-            yield from (warning for warning in edited.warnings if path in warning)
+            path = ("policy", target.period.policy, "every")
+            yield from find_setting_warnings(text, edited.source, path)
         limit = target.limit
         key = target.key
         if limit is not None and limit.amount == 0:

@@ -78,7 +78,7 @@ def add_vault_secrets(
     )
     plan = plan_settings(plan, request, config, text)
     result, edited = apply_plan(plan, config, text)
-    plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result)))
+    plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result, edited)))
     if edited == text:
         return plan
     ensure_replaceable(request.config_file)

@@ -210,8 +210,8 @@ def _propose(
         plan = replace(plan, network_changes=tuple(changes))
         if plan.changes_config:
             ensure_replaceable(request.config_file)
-    config, _ = apply_plan(plan, setup.config, apply_network_changes(plan, setup.text))
-    plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, config)))
+    config, edited = apply_plan(plan, setup.config, apply_network_changes(plan, setup.text))
+    plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, config, edited)))
     settings = {target.name: target for target in config.targets}
     targets = tuple(
         replace(
