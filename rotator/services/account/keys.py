@@ -13,6 +13,7 @@ from rotator.core.keys.model import IssuedKey, KeyLimit
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.core.target import LimitReset
 from rotator.engine.actions.direct import set_key_disabled, set_unmanaged_key_limit
+from rotator.engine.context import Context
 from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
 from rotator.errors import RotatorError, ServiceError
 from rotator.ports import KeyIssuer
@@ -186,10 +187,7 @@ def change_key_state(
             return KeyStateResult(entry.key, changed=False)
         if request.disabled and not confirm(entry):
             raise CancelledError
-        # This check follows the prompt, because a target may get the key while the prompt waits.
-        _ensure_unused(_find_all_owners(runtime), entry.key, mode)
-        context = runtime.context()
-        runtime.audit_start(context)
+        context = _begin_change(runtime, entry.key, mode)
         set_key_disabled(context, entry.key, disabled=request.disabled, by=current_operator())
     seconds = context.propagation.remaining_seconds(context.clock.monotonic())
     return KeyStateResult(entry.key, changed=True, propagation_seconds=seconds)
@@ -211,18 +209,22 @@ def change_key_limit(
         entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.hash_prefix)
         if not confirm(entry):
             raise CancelledError
-        # This check follows the prompt, because a target may get the key while the prompt waits.
-        _ensure_unused(_find_all_owners(runtime), entry.key, Mode.KEYS_LIMIT)
-        context = runtime.context()
-        runtime.audit_start(context)
+        context = _begin_change(runtime, entry.key, Mode.KEYS_LIMIT)
         limit = request.resolve_limit(entry.key)
         set_unmanaged_key_limit(context, entry.key, limit, by=current_operator())
     return entry.key
 
 
-def _find_all_owners(runtime: Runtime) -> KeyOwners:
-    """Load all targets, including customers, and return an index of their keys' owners by hash."""
-    return find_owners(*runtime.load_targets(runtime.context()))
+def _begin_change(runtime: Runtime, key: IssuedKey, mode: Mode) -> Context:
+    """Check that no target or customer has the key, and audit the start of the process.
+
+    Call this after the prompt, because a target may get the key while the prompt waits.
+    """
+    owners = find_owners(*runtime.load_targets(runtime.context()))
+    _ensure_unused(owners, key, mode)
+    context = runtime.context()
+    runtime.audit_start(context)
+    return context
 
 
 def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:
