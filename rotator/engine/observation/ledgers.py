@@ -2,19 +2,42 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
+from fnmatch import fnmatchcase
 
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.snapshot import ObservedLedger
 from rotator.core.reasons import Reason
-from rotator.engine.context import ledger_document_name
+from rotator.engine.context import ledger_document_name, walk_documents
 from rotator.ports import LedgerRecord, LedgerStore
 
 
 def read_ledger(ledgers: LedgerStore, target: str) -> Ledger | None:
     """Return a target's ledger, or None if it is missing or unusable. Raises `ServiceError`."""
-    return parse_ledger_record(ledgers.read(ledger_document_name(target))).ledger
+    return observe_ledger(ledgers, target).ledger
+
+
+def observe_ledger(ledgers: LedgerStore, target: str) -> ObservedLedger:
+    """Return a target's ledger, or the reason why it is unusable. Raises `ServiceError`."""
+    return parse_ledger_record(ledgers.read(ledger_document_name(target)))
+
+
+def walk_ledger_names(ledgers: LedgerStore) -> Iterator[str]:
+    """Yield the name of each target that has a ledger, including customers and removed targets."""
+    folder = ledger_document_name("")
+    return (name.removeprefix(folder) for name in walk_documents(ledgers, [folder]))
+
+
+def match_ledger_names(ledgers: LedgerStore, pattern: str) -> list[str]:
+    """Return the target names that a glob pattern matches, without customers.
+
+    A pattern without wildcards takes no request, so its target may have no ledger.
+    """
+    is_glob = any(character in pattern for character in "*?[")
+    names = ledgers.names(ledger_document_name("")) if is_glob else (pattern,)
+    return [name for name in names if "/" not in name and fnmatchcase(name, pattern)]
 
 
 def parse_ledger_record(record: LedgerRecord, *, lenient: bool = False) -> ObservedLedger:

@@ -45,7 +45,7 @@ from rotator.engine.observation.fleet_sync import (
 )
 from rotator.engine.observation.key_listing import AccountListing, list_account_keys
 from rotator.engine.observation.known_files import observe_known_files
-from rotator.engine.observation.ledgers import parse_ledger_record, read_ledger
+from rotator.engine.observation.ledgers import match_ledger_names, parse_ledger_record, read_ledger
 from rotator.engine.observation.secret_fields import (
     build_observed_secret,
     extract_key,
@@ -176,11 +176,8 @@ def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...
 
     Missing and unusable ledgers are left out. A failed read is raised.
     """
-    observed_ledgers = (
-        parse_ledger_record(context.ledgers.read(ledger_document_name(name)))
-        for name in target.sibling_targets
-    )
-    return tuple(observed.ledger for observed in observed_ledgers if observed.ledger is not None)
+    ledgers = (read_ledger(context.ledgers, name) for name in target.sibling_targets)
+    return tuple(ledger for ledger in ledgers if ledger is not None)
 
 
 def find_detached_hooks(context: Context, target: Target) -> DetachedHooks | None:
@@ -208,13 +205,8 @@ def _matches_former_name(context: Context, pattern: str, secret: SecretRef) -> b
     if any(fnmatchcase(target.name, pattern) for target in index.all_targets()):
         return False
     with suppress(RejectedError):  # the pattern may be meant for another configuration's target
-        is_glob = any(character in pattern for character in "*?[")
-        names = context.ledgers.names(ledger_document_name("")) if is_glob else (pattern,)
-        ledgers = (
-            read_ledger(context.ledgers, name)
-            for name in names
-            if "/" not in name and fnmatchcase(name, pattern)
-        )
+        names = match_ledger_names(context.ledgers, pattern)
+        ledgers = (read_ledger(context.ledgers, name) for name in names)
         return any(ledger is not None and ledger.secret == secret for ledger in ledgers)
     return False
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from fnmatch import fnmatchcase
 
 from rotator.core.ledger.model import Ledger
 from rotator.core.rules.deadline import may_have_key_past_deadline
 from rotator.core.target import Target, parse_customer_ref
-from rotator.engine.context import Context, ledger_document_name, log
+from rotator.engine.context import Context, log
 from rotator.engine.fleet.key_index import build_unconfigured_target
 from rotator.engine.observation.key_listing import AccountListing
-from rotator.engine.observation.ledgers import read_ledger
+from rotator.engine.observation.ledgers import match_ledger_names, read_ledger
 from rotator.errors import ServiceError
 
 _MAX_REMOVED_CUSTOMERS = 200
@@ -50,11 +49,9 @@ def read_unconfigured_targets(context: Context, pattern: str) -> Iterator[Target
     Raises:
         ServiceError: the ledgers could not be listed.
     """
-    is_glob = any(character in pattern for character in "*?[")
-    names = context.ledgers.names(ledger_document_name("")) if is_glob else (pattern,)
+    names = match_ledger_names(context.ledgers, pattern)
     for name in context.fleet.index.unconfigured_names(names):
-        is_match = "/" not in name and fnmatchcase(name, pattern)
-        if is_match and (ledger := _read_ledger(context, name)) is not None:
+        if (ledger := _read_ledger(context, name)) is not None:
             yield build_unconfigured_target(name, ledger)
 
 

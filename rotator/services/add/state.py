@@ -11,10 +11,12 @@ from rotator.core.keys.installation import Installation
 from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.liveness import LastRun
 from rotator.core.target import SecretRef, Target
-from rotator.engine.context import ledger_document_name, walk_documents
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
-from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.ledgers import (
+    observe_ledger,
+    walk_ledger_names,
+)
 from rotator.engine.storage.liveness import read_last_run
 from rotator.ports import LedgerStore
 from rotator.services.add.model import AddRefusedError
@@ -113,10 +115,9 @@ def read_store_state(
 
 def _read_ledgers(store: LedgerStore) -> dict[str, Ledger]:
     """Return all ledgers by their target's name, including those of unconfigured targets."""
-    folder, ledgers = ledger_document_name(""), {}
-    for document in walk_documents(store, (folder,)):
-        name = document.removeprefix(folder)
-        observed = parse_ledger_record(store.read(document))
+    ledgers = {}
+    for name in walk_ledger_names(store):
+        observed = observe_ledger(store, name)
         if observed.error is not None:
             raise AddRefusedError(
                 f"cannot tell which keys belong to {name}: "

@@ -20,14 +20,14 @@ from rotator.core.rules.conditions import check_claim_in_progress, check_ledger_
 from rotator.core.rules.removal import RecordRemoval
 from rotator.core.target import Target
 from rotator.engine.actions.direct import set_key_disabled
-from rotator.engine.context import Context, ledger_document_name
+from rotator.engine.context import Context
 from rotator.engine.fleet.key_index import build_unconfigured_target
 from rotator.engine.observation.known_files import (
     inspect_known_files,
     read_optional_record,
     store_known_files,
 )
-from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.ledgers import observe_ledger
 from rotator.engine.observation.observe import observe_with_value
 from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
 from rotator.engine.operations.ledger_edits import edit_ledger
@@ -159,7 +159,7 @@ def _make_plan(loaded: Config, name: str, caller: Caller, *, revoke: bool) -> Re
 
 def _find_target(context: Context, config: Config, name: str) -> Target | None:
     """Return the target that the configuration or the store has, or None."""
-    stored = parse_ledger_record(context.ledgers.read(ledger_document_name(name)))
+    stored = observe_ledger(context.ledgers, name)
     if unusable := check_ledger_unusable(stored):
         raise AddRefusedError(f"cannot tell which keys belong to {name}: {unusable.sentence}")
     configured = next((target for target in config.targets if target.name == name), None)

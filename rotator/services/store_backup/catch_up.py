@@ -34,7 +34,7 @@ from rotator.core.target import AccessState, Target, parse_customer_ref
 from rotator.engine.context import Context, ledger_document_name, walk_documents
 from rotator.engine.installation import adopt_all_keys, read_installation
 from rotator.engine.observation.key_listing import list_account_keys
-from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.ledgers import parse_ledger_record, read_ledger, walk_ledger_names
 from rotator.engine.observation.observe import Observation, observe, read_secret_value
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.engine.storage.usage_reports import load_usage
@@ -388,11 +388,8 @@ def _has_unmarked_key(ledger: Ledger) -> bool:
 
 def _read_ledgers(context: Context) -> dict[str, Ledger]:
     """Return every usable ledger by its target's name, including those of removed targets."""
-    folder = ledger_document_name("")
-    ledgers = {
-        name.removeprefix(folder): parse_ledger_record(context.ledgers.read(name)).ledger
-        for name in walk_documents(context.ledgers, [folder])
-    }
+    names = walk_ledger_names(context.ledgers)
+    ledgers = {name: read_ledger(context.ledgers, name) for name in names}
     return {name: ledger for name, ledger in ledgers.items() if ledger is not None}
 
 

@@ -15,7 +15,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.drain import compute_stage
 from rotator.engine.context import Context, ledger_document_name, walk_documents
 from rotator.engine.observation.known_files import store_known_files
-from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.ledgers import read_ledger
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import resync
@@ -216,16 +216,9 @@ def _read_ledgers(store: LedgerStore, documents: Iterable[str], workers: int) ->
     """Return the readable ledgers among the given documents, by target."""
     folder = ledger_document_name("")
     targets = [name.removeprefix(folder) for name in documents if name.startswith(folder)]
-    records = map_in_threads(
-        workers,
-        lambda target: parse_ledger_record(store.read(ledger_document_name(target))),
-        targets,
-    )
-    return {
-        target: record.ledger
-        for target, record in zip(targets, records, strict=True)
-        if record.ledger is not None
-    }
+    ledgers = map_in_threads(workers, lambda target: read_ledger(store, target), targets)
+    by_target = zip(targets, ledgers, strict=True)
+    return {target: ledger for target, ledger in by_target if ledger is not None}
 
 
 def _execute_plan(
