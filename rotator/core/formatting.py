@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+import itertools
+from collections.abc import Collection, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from math import inf
@@ -116,6 +117,16 @@ def format_suggestion(word: str, known: Iterable[str]) -> str:
     """Return ``did you mean "..."?`` for a misspelled word, or "" if no known word is similar."""
     closest = find_closest_match(word, known)
     return f'did you mean "{closest}"?' if closest is not None else ""
+
+
+def iter_numbered_names(name: str, max_base_chars: int | None = None) -> Iterator[str]:
+    """Yield ``name``, ``name-2``, ``name-3`` and so on, from which a caller picks a free name.
+
+    `max_base_chars` shortens the part before a number, for names that have a maximum length.
+    """
+    yield name
+    for number in itertools.count(2):
+        yield f"{name[:max_base_chars]}-{number}"
 
 
 def capitalize_first(text: str) -> str:

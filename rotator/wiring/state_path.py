@@ -7,10 +7,11 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from itertools import chain, count
+from itertools import chain
 
 from rotator.adapters.vault import VaultClient, VaultLedgerStore
 from rotator.config.parsers import parse_vault_path
+from rotator.core.formatting import iter_numbered_names
 from rotator.core.keys.installation import (
     INSTALLATION_DOCUMENT,
     Installation,
@@ -132,7 +133,7 @@ def choose_new_state(
     """
     instance = choose_new_instance(keys, now)
     for mount in mounts:
-        for prefix in _numbered_candidates(f"{mount}/{_state_folder_name(mount, instance)}"):
+        for prefix in iter_numbered_names(f"{mount}/{_state_folder_name(mount, instance)}"):
             if not any(f"{secret}/".startswith(f"{prefix}/") for secret in secrets):
                 return StateLocation(prefix, instance)
     return StateLocation(f"{DEFAULT_MOUNT}/{instance}", instance, writable=False)
@@ -142,7 +143,7 @@ def choose_new_instance(keys: Collection[IssuedKey], now: datetime) -> str:
     """Return an instance name that none of the account's valid keys carries."""
     return next(
         name
-        for name in _numbered_candidates(DEFAULT_INSTANCE)
+        for name in iter_numbered_names(DEFAULT_INSTANCE)
         if not count_valid_keys_by_installation(keys, name, now)
     )
 
@@ -150,11 +151,6 @@ def choose_new_instance(keys: Collection[IssuedKey], now: datetime) -> str:
 def _state_folder_name(mount: str, instance: str) -> str:
     """Return the state's folder: the instance name in the dedicated mount, else ``rotator``."""
     return instance if mount == DEFAULT_MOUNT else DEFAULT_MOUNT
-
-
-def _numbered_candidates(name: str) -> Iterable[str]:
-    """Return the infinite sequence ``name``, ``name-2``, ``name-3`` and so on."""
-    return chain([name], (f"{name}-{number}" for number in count(2)))
 
 
 def _is_valid_mount(mount: str) -> bool:

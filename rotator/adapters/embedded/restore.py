@@ -7,7 +7,6 @@ the files follow as they do after any interrupted write (see `secret_store`).
 
 from __future__ import annotations
 
-import itertools
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -24,6 +23,7 @@ from rotator.adapters.embedded.gitignore import hide_from_git
 from rotator.adapters.embedded.lock import lock_exclusively
 from rotator.adapters.embedded.move_marker import reject_if_moved
 from rotator.adapters.embedded.store import EmbeddedSettings
+from rotator.core.formatting import iter_numbered_names
 from rotator.core.target import FILE_SUFFIX
 from rotator.errors import RejectedError
 from rotator.ports import SecretStore
@@ -154,8 +154,7 @@ class StagedStore:
 
     def _choose_replaced_name(self, now: datetime) -> str:
         """Return an unused name for the directory that keeps what a restore replaces."""
-        base = f"replaced-{now:%Y%m%dT%H%M%SZ}"
-        names = itertools.chain([base], (f"{base}-{number}" for number in itertools.count(2)))
+        names = iter_numbered_names(f"replaced-{now:%Y%m%dT%H%M%SZ}")
         return next(name for name in names if not os.path.lexists(self._store.path / name))
 
     def _open(self) -> closing[Database]:

@@ -6,7 +6,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
-from itertools import count
 from pathlib import Path, PurePath
 from shutil import which
 
@@ -21,7 +20,7 @@ from rotator.config.editor import (
 )
 from rotator.config.generator import DEFAULT_FIELD
 from rotator.config.targets import HookTable
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, iter_numbered_names
 from rotator.core.keys.discovery import slugify
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
@@ -399,9 +398,7 @@ def suggest_name(file: str) -> str:
 
 def find_free_name(name: str, is_taken: Callable[[str], bool]) -> str:
     """Return the name, with a number appended if it is taken."""
-    candidates = (
-        name if number == 1 else f"{name[:_MAX_BASE_CHARS]}-{number}" for number in count(1)
-    )
+    candidates = iter_numbered_names(name, _MAX_BASE_CHARS)
     return next(candidate for candidate in candidates if not is_taken(candidate))
 
 

@@ -7,13 +7,13 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import count
 from pathlib import Path
 
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
 from rotator.config import parse
 from rotator.config.generator import DEFAULT_FIELD, render_config
 from rotator.config.parsers import parse_absolute_path
+from rotator.core.formatting import iter_numbered_names
 from rotator.core.keys.discovery import (
     KeyLocation,
     ProposedTarget,
@@ -292,10 +292,9 @@ def _list_old_keys(ledgers: LedgerStore) -> Iterator[tuple[tuple[str, str], str]
 
 def _find_free_path(path: str, secrets: EmbeddedSecretStore, plan: _ImportPlan) -> str:
     """Return the path, with a number appended if a secret has it already."""
-    candidates = (path if number == 1 else f"{path}-{number}" for number in count(1))
     return next(
         candidate
-        for candidate in candidates
+        for candidate in iter_numbered_names(path)
         if candidate not in plan.new_secrets
         and not os.path.lexists(secrets.locate_file(candidate))
         and not secrets.metadata(candidate).version

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-from itertools import count
 from pathlib import Path
 
 from rotator.config import parse
 from rotator.config.schema import AuditConfig
+from rotator.core.formatting import iter_numbered_names
 from rotator.secret import Secret
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.setup.vault_environment import read_text_or_empty
@@ -82,8 +82,8 @@ def save_private_file(name: str, secret: Secret) -> Path:
 
 def locate_private_file(name: str, secret: Secret) -> Path:
     """Return the file that `save_private_file` would reuse or create."""
-    for number in count(1):
-        file = locate_key_directory() / (name if number == 1 else f"{name}-{number}")
+    for candidate in iter_numbered_names(name):
+        file = locate_key_directory() / candidate
         if not os.path.lexists(file):
             return file
         if Secret(read_text_or_empty(file).strip()).sha256() == secret.sha256():
