@@ -90,6 +90,7 @@ rotator generate examples --output DIR
 rotator generate examples --output examples
 rotator help COMMAND
 rotator history NAME
+rotator keys --csv
 rotator keys --json
 rotator keys --older-than 90d
 rotator keys --key-file FILE

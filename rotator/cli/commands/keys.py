@@ -148,17 +148,14 @@ def keys(
         print_csv(_COLUMNS, ([*_entry_fields(entry).values()] for entry in matching))
     else:
         _print_table(matching, show_all=everything)
-        _print_summary(entries, idle or _DEFAULT_IDLE_THRESHOLD)
-        if older_than is not None:
-            count = sum(entry.works_beyond(older_than) for entry in entries)
-            echo(
-                f"Older than {format_duration(older_than)}: {count or 'none'} of the working keys."
-            )
+        _print_summary(entries, idle, older_than)
     return exit_codes.ATTENTION if older_than is not None and matching else exit_codes.DONE
 
 
 def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
     """Print a row for each key. On a terminal, a long list is shortened unless `show_all`."""
+    if not entries:
+        return
     shown_entries = entries if show_all or not is_terminal() else entries[:_MAX_ROWS_ON_TERMINAL]
     has_several_workspaces = len({entry.workspace for entry in entries}) > 1
     has_owners = any(entry.owner is not None for entry in entries)
@@ -188,8 +185,7 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
         )
     # A target says more about a key than the long name that rotator generated for it.
     detail_columns = ("WORKSPACE", "NAME") if has_owners else ("WORKSPACE",)
-    if lines:
-        print_table(header, lines, right_aligned=(4, 5, 6), detail_columns=detail_columns)
+    print_table(header, lines, right_aligned=(4, 5, 6), detail_columns=detail_columns)
     if len(shown_entries) < len(entries):
         echo(f"... and {len(entries) - len(shown_entries)} more, see --all")
     echo()
@@ -207,10 +203,13 @@ def _format_owner(owner: KeyOwner | None) -> str:
     return owner.target + notes.get(owner.role, "")
 
 
-def _print_summary(entries: list[KeyListEntry], idle: timedelta) -> None:
+def _print_summary(
+    entries: list[KeyListEntry], idle: timedelta | None, older_than: timedelta | None
+) -> None:
     """Print the account's totals: the number of keys, their spending, and how many are unused.
 
-    A working key counts as unused if it has not been used for `idle`.
+    With `older_than`, the number of older keys replaces the totals that were not asked for, because
+    "unused for 90d" is easily mistaken for "older than 90d".
     """
     working = [entry for entry in entries if entry.state == "works"]
     workspace_count = len({entry.workspace for entry in entries})
@@ -218,23 +217,42 @@ def _print_summary(entries: list[KeyListEntry], idle: timedelta) -> None:
     echo(
         f"The account has {pluralize(len(entries), 'key')}{in_workspaces}; {len(working)} can be used."
     )
-    spent = sum(entry.key.credits.monthly or 0.0 for entry in entries)
-    remaining = sum(entry.remaining_budget or 0.0 for entry in working)
+    if older_than is None:
+        echo(_describe_spending(entries, working))
+    if older_than is None or idle is not None:
+        echo(_describe_unused_keys(working, idle or _DEFAULT_IDLE_THRESHOLD))
+    if older_than is not None:
+        echo(_describe_older_keys(working, older_than))
+
+
+def _describe_spending(entries: list[KeyListEntry], working: list[KeyListEntry]) -> str:
+    """Return what all keys spent this month, and what the working keys could still spend."""
+    spent = format_money(sum(entry.key.credits.monthly or 0.0 for entry in entries))
     unlimited = sum(entry.remaining_budget is None for entry in working)
+    if working and unlimited == len(working):
+        return f"They spent {spent} this month. No working key has a limit."
+    remaining = format_money(sum(entry.remaining_budget or 0.0 for entry in working))
     unlimited_note = (
         f"; {unlimited} more {'has' if unlimited == 1 else 'have'} no limit" if unlimited else ""
     )
-    echo(
-        f"They spent {format_money(spent)} this month, and could still spend {format_money(remaining)}{unlimited_note}."
-    )
+    return f"They spent {spent} this month, and could still spend {remaining}{unlimited_note}."
+
+
+def _describe_unused_keys(working: list[KeyListEntry], idle: timedelta) -> str:
+    """Return a sentence that says how many working keys have not been used for `idle`."""
     unused = sum(entry.is_idle(idle) for entry in working)
-    idle_period = format_age(idle.total_seconds())
-    if unused:
-        echo(
-            f"Unused for {idle_period}: {unused} of the working keys; see `rotator keys --idle {idle_period}`."
-        )
-    else:
-        echo(f"No working key has been unused for {idle_period}.")
+    period = format_age(idle.total_seconds())
+    if not unused:
+        return f"No working key has been unused for {period}."
+    return f"Unused for {period}: {unused} of the working keys; see `rotator keys --idle {period}`."
+
+
+def _describe_older_keys(working: list[KeyListEntry], max_age: timedelta) -> str:
+    """Return a sentence that says how many working keys are older than `max_age`."""
+    older = sum(entry.works_beyond(max_age) for entry in working)
+    if not older:
+        return f"No working key is older than {format_duration(max_age)}."
+    return f"Older than {format_duration(max_age)}: {older} of the working keys."
 
 
 _COLUMNS = (

@@ -251,6 +251,13 @@ def test_a_key_that_a_damaged_ledger_may_track_is_not_disabled(stand: Stand) -> 
     assert "billing-api could not be read, and may use the key" in result.output
 
 
+def test_the_summary_names_no_remaining_amount_if_no_working_key_has_a_limit() -> None:
+    with Sandbox() as sandbox:
+        make(sandbox, "unlimited")
+        result = call(sandbox)
+    assert "They spent $0 this month. No working key has a limit." in result.stdout.splitlines()
+
+
 def test_older_than_lists_the_old_working_keys_and_exits_with_3() -> None:
     times = ShiftedClock()
     times.shift = -timedelta(days=96)
@@ -266,7 +273,14 @@ def test_older_than_lists_the_old_working_keys_and_exits_with_3() -> None:
     header, row, end = table.stdout.splitlines()[:3]
     assert (header.split()[2], row.split()[1:3], end) == ("AGE", ["old", "96d"], "")
     assert [key["hash"] for key in json.loads(document.stdout)["keys"]] == [old]
-    assert compliant.stdout.endswith("Older than 97d: none of the working keys.\n")
+    assert table.stdout.splitlines()[3:] == [
+        "The account has 3 keys; 2 can be used.",
+        "Older than 90d: 1 of the working keys.",
+    ]
+    assert compliant.stdout.splitlines() == [
+        "The account has 3 keys; 2 can be used.",
+        "No working key is older than 97d.",
+    ]
 
 
 def test_older_than_fails_if_a_workspace_cannot_be_listed() -> None:
