@@ -60,7 +60,7 @@ def write_sample_config(sandbox: Sandbox, folder: Path) -> Path:
 def write_sample_env_file(sandbox: Sandbox, folder: Path) -> Path:
     """Create a key, write it to a ``.env`` file below `folder`, and return the file's path.
 
-    A subdirectory in which the user has already run ``rotator init`` is left alone, because its
+    A subdirectory in which the user has already run ``rotator add`` is left alone, because its
     configuration and store refer to the keys of an earlier sandbox.
     """
     candidates = (folder / ("app" if number == 1 else f"app-{number}") for number in count(1))

@@ -34,6 +34,21 @@ def test_the_printed_commands_rotate_a_key_in_the_simulated_vault(
     assert " -> " in run_printed_commands(startup_output, "Or, to rotate a key in", tmp_path, env)
 
 
+@pytest.mark.slow
+def test_the_printed_commands_rotate_the_key_in_the_sample_file_and_leave_home_alone(
+    startup_output: str, tmp_path: Path
+) -> None:
+    home = tmp_path / "home"
+    home.mkdir()
+    env = {"HOME": str(home), "PATH": f"{EXECUTABLE.parent}{os.pathsep}{os.environ['PATH']}"}
+    env_file = tmp_path / "try-out/app/chatbot.env"
+    before = env_file.read_text()
+    output = run_printed_commands(startup_output, "To rotate the key in", tmp_path, env)
+    assert env_file.read_text() != before
+    assert output.endswith(env_file.read_text())
+    assert list(home.iterdir()) == []
+
+
 def test_additions_to_the_generated_configuration_survive_a_restart(
     startup_output: str, tmp_path: Path
 ) -> None:
@@ -63,7 +78,7 @@ def test_an_occupied_port_is_reported_in_one_line(startup_output: str) -> None:
     )
 
 
-def test_a_directory_in_which_init_has_run_keeps_its_env_file(tmp_path: Path) -> None:
+def test_a_directory_with_a_configuration_keeps_its_env_file(tmp_path: Path) -> None:
     with Sandbox() as sandbox:
         first = write_sample_env_file(sandbox, tmp_path)
         assert write_sample_env_file(sandbox, tmp_path) == first
