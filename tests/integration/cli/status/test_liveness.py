@@ -12,6 +12,7 @@ import pytest
 from rotator.adapters.audit import writer
 from rotator.adapters.clock import SystemClock
 from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
+from rotator.daemon.loop import Daemon
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, write_liveness
 from rotator.errors import AuditUnavailableError
 from tests.integration.daemon.harness import running
@@ -80,7 +81,11 @@ def test_status_warns_that_old_keys_stay_enabled_if_only_manual_rotations_have_r
     assert "no record" not in stand.call("status").stdout
 
 
-def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(stand: Stand) -> None:
+def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The record must not wait for the first heartbeat, which by default comes after 15 seconds.
+    monkeypatch.setattr(Daemon, "_heartbeat", lambda _: None)
     with running(stand):
         eventually(lambda: LIVENESS_PATH in stand.sandbox.vault.secrets, "it gave its sign of life")
         shown = stand.document("status")["last_run"]
