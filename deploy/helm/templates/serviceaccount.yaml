@@ -1,4 +1,4 @@
-# It has no rights in the cluster. rotator logs in to Vault with its token.
+# It has no permissions in the cluster. rotator logs in to Vault with its token.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
