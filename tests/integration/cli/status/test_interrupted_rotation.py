@@ -73,7 +73,7 @@ def test_a_failed_step_is_shown_with_its_cause_time_impact_and_next_retry(name: 
     assert status.consumer_impact == "The served key keeps working."
     assert harness.account.accepts(harness.served_hash() or "")
     line = status_details(harness)["failing"]
-    assert str(format_timestamp(started)) in line
+    assert f"since {started:%Y-%m-%d %H:%M} UTC" in line
     assert "The served key keeps working. Next retry in" in line
     assert status.state in (TargetState.FAILING, TargetState.CHANGING)
 
