@@ -35,6 +35,23 @@ def build_detached_hooks_finding(detached: DetachedHooks) -> Finding:
 
 
 @dataclass(frozen=True, slots=True)
+class AddFormerKeys:
+    """Track the old keys from before a rename under the new name, with their grace periods."""
+
+    audit_name: ClassVar[str] = "retire_keys"
+
+    keys: tuple[RetiringKey, ...]
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the keys retiring. A claim is kept."""
+        for key in self.keys:
+            if not ledger.tracks_key(key.hash):
+                # The key's spending has counted against the limit of the former name.
+                ledger = ledger.with_retiring_key(replace(key, limit_kept=True))
+        return ledger
+
+
+@dataclass(frozen=True, slots=True)
 class AddLeakedFormerKeys:
     """Track the old keys from before a rename as leaked, so that an emergency disables them too."""
 
@@ -46,7 +63,6 @@ class AddLeakedFormerKeys:
         """Return the ledger with the keys due for immediate removal. A claim is kept."""
         for key in self.keys:
             if not ledger.tracks_key(key.hash):
-                # The key's spending has counted against the limit of the former name.
-                ledger = ledger.with_retiring_key(replace(key, limit_kept=True))
+                ledger = AddFormerKeys((key,)).apply(ledger)
                 ledger = edits.MarkKeyCompromised(key.hash).apply(ledger)
         return ledger

@@ -35,7 +35,7 @@ from rotator.core.planner.emergency import (
     has_unrecorded_replacement,
 )
 from rotator.core.reasons import Reason
-from rotator.core.rules.renames import AddLeakedFormerKeys
+from rotator.core.rules.renames import AddFormerKeys, AddLeakedFormerKeys
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.observation.known_files import inspect_as_sources
@@ -226,6 +226,8 @@ class _EmergencyRotation:
         if not request.single_key and self._add_former_keys(ledger):
             return self._check_stopped(reconcile(context, operation.target, request=request))
         self._flag_in_peer_ledgers(hashes)
+        if request.single_key:
+            self._take_over_former_keys(ledger)
         outcome = confirm_published(operation, report, ledger, old, ResultCode.ROTATED)
         entry = ledger.find_retiring_key(baseline or "")
         if entry is not None and entry.removal is RemovalMode.NEVER:
@@ -313,6 +315,18 @@ class _EmergencyRotation:
             edit_ledger(context, target, AddLeakedFormerKeys(keys))
             self._added_former_keys.update(key.hash for key in keys)
         return bool(keys)
+
+    def _take_over_former_keys(self, ledger: Ledger) -> None:
+        """Let a renamed target retire the old keys of its former name.
+
+        Runs find a former name only through the keys that were created for it. The leaked key may
+        have been the last of them, and an imported old key would then stay enabled unnoticed.
+        """
+        context = self._operation.context
+        target = self._operation.target
+        former_keys = context.fleet.index.list_former_keys(target)
+        if keys := tuple(key for key in former_keys if not ledger.tracks_key(key.hash)):
+            edit_ledger(context, target, AddFormerKeys(keys))
 
     def _flag_in_peer_ledgers(self, hashes: Iterable[str]) -> None:
         """Mark keys as compromised in every other ledger that knows them, as far as possible."""

@@ -137,3 +137,21 @@ def test_other_hooks_are_not_repeated_while_a_hook_is_detached(app):
     app.take_log()
     app.drain(code=3)
     assert app.take_log() == ["restart"]
+
+
+def test_an_imported_old_key_still_retires_if_the_former_name_s_only_key_leaks(app):
+    app.configure()
+    app.run("rotate", NAME)
+    rename(app)
+    app.wait()
+    result = app.stand.run("leaked", "--yes", given=app.key())
+    assert result.returncode == 0, result.stderr
+    app.use(app.first)
+    app.wait(None, hours=23)
+    app.use(app.first)
+    app.wait(None, hours=2)  # The leaked key is deleted, and no listed key has the former name.
+    assert app.stand.works(app.first)
+    app.use(app.key())
+    app.drain(None)
+    app.drain()
+    assert not app.stand.works(app.first)
