@@ -16,6 +16,9 @@ from tests.applications.model import Application, Machine, read_active_key
 DEADLINE = timedelta(days=4 + 7)
 """The grace period that `add` writes, and the default drain deadline."""
 
+SECOND_READING = timedelta(days=2)
+"""How soon a run must disable a key that lacked only a second reading, or ask for attention."""
+
 QUICK_ATTEMPTS = 6
 """How often a delivery may restart an application before it slows down to once a day."""
 
@@ -37,7 +40,10 @@ class Checker:
         self._machine = machine
         self._served: dict[str, str] = {}
         self._replaced_at: dict[str, datetime] = {}
-        self._awaiting_delivery: dict[str, list[str]] = {}
+        self._old_keys: dict[str, list[str]] = {}
+        self._undelivered: set[str] = set()
+        self._delayed: set[str] = set()
+        self._waiting_since: dict[str, datetime] = {}
         self._followed_restarts: dict[str, int] = {}
         self._allowances: dict[str, RestartAllowance] = {}
         self._last_restarts: dict[str, int] = {}
@@ -72,7 +78,8 @@ class Checker:
         for name, key in self._served.items():
             if served.get(name, key) != key:
                 self._replaced_at[key] = self._machine.clock()
-                self._awaiting_delivery.setdefault(name, []).append(key)
+                self._old_keys.setdefault(name, []).append(key)
+                self._undelivered.add(name)
         self._served |= served
         for key in served.values():
             self._replaced_at.pop(key, None)
@@ -80,13 +87,18 @@ class Checker:
             self._follow_delivery(application)
 
     def _follow_delivery(self, application: Application) -> None:
-        """Start an old key's grace period again, once, when its successor is delivered late."""
+        """Start the grace period of an application's old keys again after a delayed delivery."""
         name = application.directory.name
         has_restarted = application.restarts > self._followed_restarts.get(name, 0)
         self._followed_restarts[name] = application.restarts
         if has_restarted and application.change not in ("broken", "flaky"):
-            for key in self._replaced_at.keys() & self._awaiting_delivery.pop(name, ()):
-                self._replaced_at[key] = self._machine.clock()
+            if name in self._delayed:
+                for key in self._replaced_at.keys() & self._old_keys[name]:
+                    self._replaced_at[key] = self._machine.clock()
+            self._undelivered.discard(name)
+            self._delayed.discard(name)
+        elif name in self._undelivered:
+            self._delayed.add(name)
 
     def check(self, applications: Collection[Application]) -> None:
         """Check all invariants. `status` runs only if a problem must be reported."""
@@ -118,9 +130,18 @@ class Checker:
             problems = [row for row in document["targets"] if row["state"] != "ok"]
             reported = json.dumps(document | {"targets": problems})
             # A failing target makes `status` exit 1, which takes precedence over 3.
-            if code not in (1, 3) or key_hash(key)[:12] not in reported:
+            if code in (1, 3) and key_hash(key)[:12] in reported:
+                self._waiting_since.pop(key, None)
+            elif not self._waits_for_next_run(key, document):
                 detail = f"{key_hash(key)[:12]}, replaced {now - replaced_at} ago"
                 self._report("no old key works past its deadline unreported", detail)
+
+    def _waits_for_next_run(self, key: str, document: dict) -> bool:
+        """Return whether `status` names the key in a finding, for no longer than a reading takes."""
+        now = self._machine.clock()
+        findings = [finding for row in document["targets"] for finding in row["findings"]]
+        is_named = any(finding["key"] == key_hash(key) for finding in findings)
+        return is_named and now - self._waiting_since.setdefault(key, now) < SECOND_READING
 
     def _check_restarts(self, application: Application) -> None:
         """A working hook runs once for each key. A failing one is retried daily, or in an outage."""
@@ -132,9 +153,19 @@ class Checker:
         allowance = self._allowances.get(name)
         if allowance is None or allowance.key != key:
             allowance = self._allowances[name] = RestartAllowance(key, now, previous)
-        allowance.outage_runs += not self._machine.works(application.loaded_key)
+        allowance.outage_runs += self._may_have_outage(application)
         limit = 2  # a command and the following run may each have served a key
         if application.change:
             limit = QUICK_ATTEMPTS + (now - allowance.since).days + allowance.outage_runs
         if (restarts := application.restarts - allowance.before) > limit:
             self._report("restarts are bounded", f"{application.target}: {restarts} for one key")
+
+    def _may_have_outage(self, application: Application) -> bool:
+        """Return whether the application's key is dead, or was revoked and no successor has spent."""
+        if not self._machine.works(application.loaded_key):
+            return True
+        if application.revoked_key is None:
+            return False
+        if self._machine.has_spent(application.loaded_key):
+            application.revoked_key = None
+        return True

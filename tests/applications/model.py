@@ -54,6 +54,7 @@ class Application:
         former_target: the target's name before a rename, which its hook may still have.
         change: the owner's change that rotator has not been told about yet, or "".
         change_ends: when the owner completes or undoes that change.
+        revoked_key: its leaked key, until a successor has spent something.
     """
 
     target: str
@@ -63,6 +64,7 @@ class Application:
     change: str = ""
     change_ends: datetime = START
     last_request: datetime = START
+    revoked_key: str | None = None
 
     @property
     def env_file(self) -> Path:
@@ -126,6 +128,9 @@ class Machine:
 
     def works(self, key: str | None) -> bool:
         return key is not None and self.account.works(key_hash(key))
+
+    def has_spent(self, key: str) -> bool:
+        return any(row["usage"] for row in self.account.all_keys() if row["hash"] == key_hash(key))
 
     def list_served_keys(self) -> dict[str, str]:
         """Return the key in each of the store's files, by the name that `add` gave the file."""

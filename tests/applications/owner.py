@@ -41,6 +41,7 @@ class Owner:
         for application in self.applications[:]:
             if application.change and application.change_ends <= now:
                 self._complete_change(application)
+                self._checker.follow_keys(self.applications)
         if self._random.random() > 0.4:
             return False
         application = self._random.choice(self.applications)
@@ -104,6 +105,7 @@ class Owner:
             self._machine.note(f"{application.target}: leak")
             self._machine.rotator("leaked", "--yes", given=key)
             self._checker.require_revoked(key)
+            application.revoked_key = key
 
     def _paste_key(self, application: Application) -> None:
         """Comment out the application's key, paste a new one, and restart the application."""
