@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 from rotator.core.ledger.model import Ledger
 from rotator.core.rules.deadline import may_have_key_past_deadline
@@ -22,10 +23,16 @@ def find_removed_targets_past_deadline(
 ) -> tuple[Target, ...]:
     """Return the unconfigured targets whose ledger has an enabled old key past its deadline.
 
-    The targets are found by the markers in their keys' names, so this takes no request unless there
-    are such targets. A customer is read only if several of the customer's keys are enabled.
+    The targets are found by the markers in their keys' names. Imported keys have no marker, so the
+    ledgers are listed too if the account has such a key. A customer is read only if several of the
+    customer's keys are enabled.
     """
-    names = context.fleet.index.unconfigured_names(account.keys_by_target)
+    candidates = dict.fromkeys(account.keys_by_target)
+    marked = {key for keys in account.keys_by_target.values() for key in keys}
+    if any(not key.disabled and key.hash not in marked for key in account.keys.values()):
+        with suppress(ServiceError):  # an older policy may not allow the listing
+            candidates |= dict.fromkeys(match_ledger_names(context.ledgers, "*"))
+    names = context.fleet.index.unconfigured_names(candidates)
     customers = [
         name
         for name in names

@@ -155,3 +155,17 @@ def test_an_imported_old_key_still_retires_if_the_former_name_s_only_key_leaks(a
     app.drain(None)
     app.drain()
     assert not app.stand.works(app.first)
+
+
+def test_status_reports_an_old_key_of_a_removed_target_that_never_created_a_key(app):
+    app.configure()
+    app.wait()
+    app.use(app.first)
+    pasted = app.stand.make_key()
+    app.stand.put(pasted)
+    app.wait(None)
+    app.env.unlink()
+    app.stand.write(names=["other"])
+    app.wait(None, days=20)
+    assert app.stand.works(app.first)
+    assert f"rotator remove {NAME}" in app.run("status", code=None)
