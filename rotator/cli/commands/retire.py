@@ -16,7 +16,7 @@ from rotator.cli.common.session import (
     resolve_name,
 )
 from rotator.cli.output import short_hash
-from rotator.services.rotation.key_operations import OldKeyRequest, retire_old_keys
+from rotator.services.rotation.key_operations import retire_old_keys
 
 
 @click.command()
@@ -52,7 +52,7 @@ def retire(
     config = session.load_config()
     name = resolve_name(config, name)
     with interruptible_caller() as caller:
-        results = retire_old_keys(config, OldKeyRequest(name, key, timeout), caller)
+        results = retire_old_keys(config, name, key, timeout, caller)
     (outcome,) = results.outcomes
     lines = [f"{name}: {short_hash(key_hash)} is disabled" for key_hash in outcome.keys]
     lines = lines or [f"{name} has no old key that still works"]

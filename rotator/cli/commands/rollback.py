@@ -21,7 +21,7 @@ from rotator.cli.common.session import (
 )
 from rotator.cli.output import short_hash
 from rotator.core.model.outcome import ResultCode
-from rotator.services.rotation.key_operations import OldKeyRequest, roll_back_target
+from rotator.services.rotation.key_operations import roll_back_target
 
 
 @click.command()
@@ -58,7 +58,7 @@ def rollback(
     config = session.load_config()
     name = resolve_name(config, name)
     with interruptible_caller() as caller:
-        results = roll_back_target(config, OldKeyRequest(name, key, timeout), caller)
+        results = roll_back_target(config, name, key, timeout, caller)
     (outcome,) = results.outcomes
     line = f"{name}: {format_replacement(outcome)}"
     if outcome.verdict is ResultCode.UNCHANGED:

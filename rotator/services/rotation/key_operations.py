@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from itertools import filterfalse
@@ -71,40 +70,31 @@ def deliver_target(
     )
 
 
-@dataclass(frozen=True, slots=True)
-class OldKeyRequest:
-    """Selects old keys of one target.
-
-    Attributes:
-        name: the target's name.
-        key_prefix: the start of one key's hash, or None for the operation's default.
-        timeout: how long to try, or None for the default.
-    """
-
-    name: str
-    key_prefix: str | None = None
-    timeout: timedelta | None = None
-
-
-def roll_back_target(config: Config, request: OldKeyRequest, caller: Caller) -> OperationResults:
+def roll_back_target(
+    config: Config, name: str, key_prefix: str | None, timeout: timedelta | None, caller: Caller
+) -> OperationResults:
     """Serve an old key again, by default the most recently served one, and return the outcome.
 
+    Args:
+        key_prefix: the start of the hash of the key to select.
+
     Raises:
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
-    operate = partial(roll_back_key, prefix=request.key_prefix)
-    return run_operations(
-        config, caller, Mode.ROLLBACK, [request.name], operate, timeout=request.timeout
-    )
+    operate = partial(roll_back_key, prefix=key_prefix)
+    return run_operations(config, caller, Mode.ROLLBACK, [name], operate, timeout=timeout)
 
 
-def retire_old_keys(config: Config, request: OldKeyRequest, caller: Caller) -> OperationResults:
+def retire_old_keys(
+    config: Config, name: str, key_prefix: str | None, timeout: timedelta | None, caller: Caller
+) -> OperationResults:
     """Disable the selected old key, or else all old keys, immediately, and return the outcome.
 
+    Args:
+        key_prefix: the start of the hash of the key to select.
+
     Raises:
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
-    operate = partial(retire_keys, prefix=request.key_prefix)
-    return run_operations(
-        config, caller, Mode.RETIRE, [request.name], operate, timeout=request.timeout
-    )
+    operate = partial(retire_keys, prefix=key_prefix)
+    return run_operations(config, caller, Mode.RETIRE, [name], operate, timeout=timeout)
