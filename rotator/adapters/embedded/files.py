@@ -155,18 +155,10 @@ class StoreDirectory:
 
     def copy_from(self, source: BinaryIO, name: str) -> None:
         """Write a stream to a private file, in place of any earlier one. This is not atomic."""
-        with self._open_parent(name) as (parent, leaf):
-            with suppress(FileNotFoundError):
-                os.unlink(leaf, dir_fd=parent)
-            try:
-                with open(_create_file(parent, leaf), "wb") as file:
-                    shutil.copyfileobj(source, file)
-                    file.flush()
-                    os.fsync(file.fileno())
-            except OSError:
-                with suppress(OSError):
-                    os.unlink(leaf, dir_fd=parent)
-                raise
+        with self._open_parent(name) as (parent, leaf), _recreate_file(parent, leaf) as file:
+            shutil.copyfileobj(source, file)
+            file.flush()
+            os.fsync(file.fileno())
 
     def move(self, name: str, new_name: str) -> None:
         """Rename a file atomically. Missing subdirectories are created."""
@@ -224,16 +216,22 @@ def _staged_name(leaf: str) -> str:
 @contextmanager
 def _create_staged_file(parent: int, leaf: str) -> Iterator[BinaryIO]:
     """Yield a file's empty successor, which has its readers. An `OSError` removes the successor."""
-    staged = _staged_name(leaf)
+    with _recreate_file(parent, _staged_name(leaf)) as file:
+        _copy_read_access(parent, leaf, file.fileno())
+        yield file
+
+
+@contextmanager
+def _recreate_file(parent: int, name: str) -> Iterator[BinaryIO]:
+    """Yield an empty private file in place of any earlier one. An `OSError` removes the file."""
     with suppress(FileNotFoundError):
-        os.unlink(staged, dir_fd=parent)
+        os.unlink(name, dir_fd=parent)
     try:
-        with open(_create_file(parent, staged), "wb") as file:
-            _copy_read_access(parent, leaf, file.fileno())
+        with open(_create_file(parent, name), "wb") as file:
             yield file
     except OSError:
         with suppress(OSError):
-            os.unlink(staged, dir_fd=parent)
+            os.unlink(name, dir_fd=parent)
         raise
 
 
