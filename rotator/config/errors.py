@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeVar, get_args
@@ -12,11 +11,9 @@ from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
 from rotator.config.schema import ConfigTable
-from rotator.config.toml_positions import KeyPath, find_line, index_key_lines
+from rotator.config.toml_positions import BARE_KEY, KeyPath, find_line, index_key_lines
 from rotator.core.formatting import format_suggestion
 from rotator.redaction import redact_bytes
-
-_BARE_KEY_PATTERN = re.compile(r"[A-Za-z0-9_-]+")
 
 _MESSAGES_BY_ERROR_TYPE = {
     "model_type": "must be a table",
@@ -92,7 +89,7 @@ def format_key_path(path: KeyPath) -> str:
         if isinstance(part, int):
             text += f"[{part}]"
         else:
-            quoted = part if _BARE_KEY_PATTERN.fullmatch(part) else json.dumps(part)
+            quoted = part if BARE_KEY.fullmatch(part) else json.dumps(part)
             text += f".{quoted}" if text else quoted
     return text
 

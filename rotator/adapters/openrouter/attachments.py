@@ -14,7 +14,7 @@ from threading import Lock
 from typing import Any, Protocol, TypeGuard, TypeVar
 
 from rotator.adapters.openrouter.errors import SERVICE, RequestResult
-from rotator.adapters.openrouter.listing import PAGE_SIZE
+from rotator.adapters.openrouter.listing import PAGE_OVERLAP_ROWS, PAGE_SIZE
 from rotator.core.keys.attachments import MAX_ALLOWLIST_KEYS, Attachment, AttachmentKind
 from rotator.core.keys.model import IssuedKey
 from rotator.errors import Problem, RejectedError, TooLargeError, TransientError
@@ -32,8 +32,6 @@ _KEY_NOT_VISIBLE_MESSAGE = "OpenRouter does not recognize the key yet"
 _ID_PATTERN = re.compile(r"[\w-]{1,64}")
 """Ids that are safe to use as a segment of a URL path."""
 
-_PAGE_OVERLAP_ROWS = 10
-"""Rows that two pages share, because a concurrent deletion moves later rows up."""
 
 LISTING_PATHS = {
     AttachmentKind.GUARDRAIL: "/guardrails/assignments/keys",
@@ -125,7 +123,7 @@ class AttachmentsApi:
                     attachments[key_hash] = attachments.get(key_hash, frozenset()) | {attachment}
             if glance:
                 break
-            offset += PAGE_SIZE if total <= offset + PAGE_SIZE else PAGE_SIZE - _PAGE_OVERLAP_ROWS
+            offset += PAGE_SIZE if total <= offset + PAGE_SIZE else PAGE_SIZE - PAGE_OVERLAP_ROWS
         return attachments
 
     def count_guardrail_assignments(self, seconds: float) -> int:
@@ -179,7 +177,7 @@ class AttachmentsApi:
     ) -> Mapping[str, Any]:
         """Send a change, and return the body of the successful response."""
         return self._request(
-            operation, path, _parse_success_body, seconds=seconds, method=method, body=body
+            operation, path, parse_success_body, seconds=seconds, method=method, body=body
         )
 
     def _update_allowlist(
@@ -257,7 +255,7 @@ def start_countdown(clock: Clock, operation: str, seconds: float) -> Callable[[]
     return time_left
 
 
-def _parse_success_body(result: RequestResult) -> Mapping[str, Any] | None:
+def parse_success_body(result: RequestResult) -> Mapping[str, Any] | None:
     """Return the JSON object of a complete 2xx response, or None for any other result."""
     return result.success_body
 

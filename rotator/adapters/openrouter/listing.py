@@ -17,6 +17,8 @@ from rotator.core.keys.model import IssuedKey
 
 PAGE_SIZE = 100
 """The number of entries in every page but the last."""
+PAGE_OVERLAP_ROWS = 10
+"""Rows that two pages of attachments or policies share, because a deletion moves later rows up."""
 MAX_PAGES = 1000
 """The maximum number of page requests for one listing."""
 

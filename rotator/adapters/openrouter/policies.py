@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -11,10 +11,11 @@ from rotator.adapters.openrouter.attachments import (
     RequestSender,
     is_text_list,
     is_valid_id,
+    parse_success_body,
     start_countdown,
 )
 from rotator.adapters.openrouter.errors import SERVICE, RequestResult
-from rotator.adapters.openrouter.listing import PAGE_SIZE
+from rotator.adapters.openrouter.listing import PAGE_OVERLAP_ROWS, PAGE_SIZE
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
 from rotator.core.keys.model import IssuedKey
@@ -30,9 +31,6 @@ _ROUTES = {
 }
 _BETA_TIMEOUT_SECONDS = 3.0
 """The timeout for listing rate limit policies, whose failure must not use up a rotation's time."""
-
-_PAGE_OVERLAP_ROWS = 10
-"""Rows that two pages share, because a concurrent deletion moves later rows up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +115,7 @@ class PoliciesApi:
             summaries += page
             if total <= offset + PAGE_SIZE:
                 return summaries
-            offset += PAGE_SIZE - _PAGE_OVERLAP_ROWS
+            offset += PAGE_SIZE - PAGE_OVERLAP_ROWS
 
     def get_assignment(
         self, key_hash: str, kind: AttachmentKind, workspace: str | None, seconds: float
@@ -186,7 +184,7 @@ class PoliciesApi:
         }
         path = _assignment_path(key_hash)
         response = self._request(
-            operation, path, _parse_success_body, seconds=time_left(), method="PUT", body=body
+            operation, path, parse_success_body, seconds=time_left(), method="PUT", body=body
         )
         if response.get("data") is True:
             return
@@ -226,11 +224,6 @@ def _policy_type(kind: AttachmentKind) -> str:
 def _workspace_params(workspace: str | None) -> dict[str, str]:
     """Return the ``workspace_id`` parameter, or nothing for the default workspace (None)."""
     return {"workspace_id": workspace} if workspace else {}
-
-
-def _parse_success_body(result: RequestResult) -> Mapping[str, Any] | None:
-    """Return the JSON object of a complete 2xx response, or None for any other result."""
-    return result.success_body
 
 
 def _parse_policy_page(
