@@ -405,13 +405,9 @@ class Snapshot:
         if ledger is not None:
             workspaces.add(ledger.claim.workspace if ledger.claim else None)
             for key in ledger.list_tracked_keys():
-                lookup = self.find_lookup(key.hash)
-                observed = (
-                    lookup.key.workspace_id
-                    if lookup is not None and lookup.key is not None
-                    else None
-                )
-                workspaces.add(observed or key.workspace)
+                observed = self.find_key(key.hash)
+                observed_workspace = observed.workspace_id if observed is not None else None
+                workspaces.add(observed_workspace or key.workspace)
         return frozenset(workspace for workspace in workspaces if workspace is not None)
 
     def is_claim_recoverable(self) -> bool:
@@ -467,6 +463,15 @@ class Snapshot:
             return KeyLookupResult(self.listing.keys[key_hash])
         return None
 
+    def find_key(self, key_hash: str) -> IssuedKey | None:
+        """Return a key as OpenRouter reported it, or None if it is deleted or was not observed."""
+        lookup = self.find_lookup(key_hash)
+        return lookup.key if lookup is not None else None
+
+    def are_all_keys_observed(self) -> bool:
+        """Return whether each key that the ledger tracks was looked up or listed."""
+        return all(self.find_lookup(key.hash) for key in self.ledger.list_tracked_keys())
+
     def find_rotatable_peers(self, key_hash: str) -> frozenset[str]:
         """Return the other targets that serve a key, except deactivated ones, which never rotate."""
         entries = self.peer_entries.get(key_hash, ())
@@ -475,8 +480,7 @@ class Snapshot:
 
     def find_served_key(self) -> IssuedKey | None:
         """Return the served key as OpenRouter reported it, or None if deleted or not looked up."""
-        lookup = self.find_lookup(self.served.hash) if self.served is not None else None
-        return lookup.key if lookup is not None else None
+        return self.find_key(self.served.hash) if self.served is not None else None
 
     def is_key_valid(self, key_hash: str) -> bool:
         """Return whether the key was observed enabled and unexpired. False if it is unobserved."""

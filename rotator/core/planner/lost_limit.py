@@ -68,11 +68,9 @@ def _get_latest_terms(snapshot: Snapshot, key: TrackedKey) -> KeyTerms | None:
 
     None means that the terms are unknown, not that the key is unlimited.
     """
-    lookup = snapshot.find_lookup(key.hash)
-    observed = (
-        extract_key_terms(lookup.key) if lookup is not None and lookup.key is not None else None
-    )
-    return observed or key.terms
+    observed = snapshot.find_key(key.hash)
+    terms = extract_key_terms(observed) if observed is not None else None
+    return terms or key.terms
 
 
 def _is_unlimited(snapshot: Snapshot, key: TrackedKey) -> bool:

@@ -58,7 +58,7 @@ def plan_claim_recovery(snapshot: Snapshot) -> Plan:
         # intent, and the next lookup shows whether the request took effect.
         return _build_recovery_plan(claim, edits.ReleaseClaim())
     if needs := request_value_if_unread(snapshot):
-        return _build_needs_plan(*needs)
+        return Plan(Reason.CLAIM_EXPIRED, needs=needs)
     if claim.kind is ClaimKind.ROTATE:
         return _plan_rotation_recovery(snapshot, claim)
     if claim.kind is ClaimKind.ROLLBACK:
@@ -92,11 +92,6 @@ def _build_recovery_plan(claim: Claim, edit: edits.LedgerEdit, *, fence: bool = 
     return Plan(Reason.CLAIM_EXPIRED, RecoverClaim(claim, edit, fence))
 
 
-def _build_needs_plan(*needs: ObservationNeed) -> Plan:
-    """Return the plan that requests the observations that a recovery needs first."""
-    return Plan(Reason.CLAIM_EXPIRED, needs=needs)
-
-
 def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
     """Return a plan to record an interrupted rotation's key if published, or else to abandon it.
 
@@ -112,7 +107,7 @@ def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
         candidate = claim.key if claim.key and digest == claim.value_sha256 else digest
         lookup = snapshot.find_lookup(candidate)
         if lookup is None:
-            return _build_needs_plan(NeedKeyLookup(candidate))
+            return Plan(Reason.CLAIM_EXPIRED, needs=(NeedKeyLookup(candidate),))
         # The claim was written before the key existed, so the nonce in the key's name links them.
         marker = snapshot.find_own_marker(lookup.key) if lookup.key is not None else None
         is_claimed_key = candidate == claim.key or (

@@ -297,9 +297,8 @@ def suspend_with_lock(ledger: Ledger, operator: str, now: datetime) -> Ledger:
 
 def has_lost_access(ledger: Ledger, keys: Iterable[IssuedKey], now: datetime) -> bool:
     """Return whether a ledger grants access, although none of the target's existing keys works."""
-    is_stopped = ledger.paused is not None and ledger.paused.why is not Reason.OVER_LIMIT
     has_access = any(find_invalid_reason(key, now) is None for key in keys)
-    return ledger.served is not None and not is_stopped and not has_access
+    return ledger.served is not None and not ledger.is_suspended_or_ended() and not has_access
 
 
 def mark_disabled_keys(ledger: Ledger, keys: Mapping[str, IssuedKey], now: datetime) -> Ledger:

@@ -123,14 +123,10 @@ def _plan_retiring_key(  # noqa: C901
         is_baseline_due = baseline_at is not None and baseline_at <= now
         if is_baseline_due and lookup is None:
             return Plan(desired.why, needs=(NeedKeyLookup(entry.hash),))
-        observed = snapshot.find_lookup(entry.hash)
-        if (
-            observed
-            and observed.key
-            and (is_baseline_due or _is_worth_recording(snapshot, entry, observed.key))
-        ):
+        observed = snapshot.find_key(entry.hash)
+        if observed and (is_baseline_due or _is_worth_recording(snapshot, entry, observed)):
             return Plan(
-                desired.why, _build_reading_update(snapshot, entry, observed.key), findings=findings
+                desired.why, _build_reading_update(snapshot, entry, observed), findings=findings
             )
         if baseline_at is not None and not is_baseline_due:
             until = min(until, baseline_at)

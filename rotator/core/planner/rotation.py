@@ -146,16 +146,16 @@ def check_access_ending(snapshot: Snapshot) -> Finding | None:
 
 
 def _compute_min_age_wait(
-    served: ServedKey | None, policy: RotationPolicy, vault_now: datetime
+    served: ServedKey, policy: RotationPolicy, vault_now: datetime
 ) -> timedelta:
     """Return the time until a rotated key is old enough for any schedule; zero or less if it is.
 
     This prevents a rotation loop when the local clock or OpenRouter's is wrong. Only Vault's clock
     counts, because all processes share it. If that clock was set back, there is no wait, because
-    the key might otherwise never be replaced. There is also no wait without a served key, or for a
-    key that did not come from a rotation.
+    the key might otherwise never be replaced. There is also no wait for a key that did not come
+    from a rotation.
     """
-    if served is None or served.claimed_at is None:
+    if served.claimed_at is None:
         return timedelta()
     age = vault_now - served.published_at
     was_set_back = age < -VAULT_CLOCK_RESOLUTION
@@ -218,14 +218,11 @@ def build_new_key_spec(snapshot: Snapshot, old_key: IssuedKey | None) -> NewKeyS
     include_byok = settings.include_byok_in_limit
     budget = build_configured_budget(snapshot, terms)
     limit = budget.compute_new_key_limit().amount if budget is not None else terms.limit
-    all_keys_observed = all(
-        snapshot.find_lookup(key.hash) is not None for key in snapshot.ledger.list_tracked_keys()
-    )
     is_spending_known = (
         budget is not None
         and old_key is not None
         and budget.is_spending_known()
-        and all_keys_observed
+        and snapshot.are_all_keys_observed()
     )
     if reset is None and predecessor is not None and limit is not None and not is_spending_known:
         limit = _cap_lifetime_limit(

@@ -337,9 +337,7 @@ def _collect_observed_findings(
         yield foreign
     if not any(finding.state is TargetState.REFUSED for finding in plan.findings):
         yield from _check_served_key_rejected(snapshot)
-        yield from _check_key_removed(
-            snapshot.observed_ledger.ledger, snapshot.target, snapshot.access
-        )
+        yield from _check_key_removed(snapshot)
     deactivation = snapshot.ledger.paused if snapshot.observed_ledger.ledger is not None else None
     if deactivation is not None and not any(
         finding.reason is deactivation.why for finding in plan.findings
@@ -376,24 +374,18 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
         yield Finding(cause, detail, served.hash)
 
 
-def _check_key_removed(
-    ledger: Ledger | None, target: Target, access: AccessState
-) -> Iterator[Finding]:
+def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
     """Yield a finding if an active target's key was removed from the secret and not yet replaced.
 
     A new target that is waiting for its first key gets no finding.
     """
-    if (
-        ledger is None
-        or ledger.served
-        or ledger.foreign
-        or ledger.paused
-        or not target.is_configured
-    ):
+    ledger = snapshot.observed_ledger.ledger
+    target = snapshot.target
+    if ledger is None or ledger.served or ledger.foreign or ledger.paused:
         return
     last_retired = ledger.find_last_retired_key()
     why = last_retired.why if last_retired is not None else None
-    if why is Reason.WITHDRAWN and access is AccessState.ACTIVE:
+    if why is Reason.WITHDRAWN and target.is_configured and snapshot.access is AccessState.ACTIVE:
         yield Finding(why, f"To create a new key now, run `rotator rotate {target.name}`.")
 
 
@@ -403,11 +395,9 @@ def _build_retiring_status(snapshot: Snapshot, entry: RetiringKey) -> RetiringKe
     grace_ends = entry.since + get_retirement_policy(snapshot).grace
     if progress.stage is RetirementStage.GRACE and progress.until is not None:
         grace_ends = progress.until  # a peer's grace period for the same key may end later
-    lookup = snapshot.find_lookup(entry.hash)  # usually newer than the reading in the ledger
-    if lookup is not None and lookup.key is not None:
-        updated = apply_reading(
-            entry, lookup.key, get_retirement_policy(snapshot), snapshot.latest_now
-        )
+    key = snapshot.find_key(entry.hash)  # usually newer than the reading in the ledger
+    if key is not None:
+        updated = apply_reading(entry, key, get_retirement_policy(snapshot), snapshot.latest_now)
         entry = replace(entry, last_used_at=updated.last_used_at)
     return RetiringKeyStatus(entry, progress, grace_ends)
 

@@ -116,10 +116,10 @@ def apply_first_reading(snapshot: Snapshot, before: Ledger, after: Ledger) -> Le
     was taken after the grace period began.
     """
     entry = after.find_retiring_key(before.served.hash) if before.served is not None else None
-    lookup = snapshot.find_lookup(entry.hash) if entry is not None else None
-    if entry is None or lookup is None or lookup.key is None:
+    key = snapshot.find_key(entry.hash) if entry is not None else None
+    if entry is None or key is None:
         return after
     was_read_before_grace = snapshot.vault_now <= entry.since + VAULT_CLOCK_RESOLUTION
     if entry.removal is not RemovalMode.AFTER_GRACE or not was_read_before_grace:
         return after
-    return after.with_retiring_key(replace(entry, usage=lookup.key.usage))
+    return after.with_retiring_key(replace(entry, usage=key.usage))

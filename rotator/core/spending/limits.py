@@ -266,13 +266,13 @@ def get_key_spending(snapshot: Snapshot, key: ServedKey | RetiringKey) -> Spendi
     """Return a key's latest known spending while it belonged to the target, or None if unknown."""
     if isinstance(key, RetiringKey) and key.is_handed_over_to_peers:
         return key.spending
-    lookup = snapshot.find_lookup(key.hash)
-    if lookup is None or lookup.key is None:
+    observed = snapshot.find_key(key.hash)
+    if observed is None:
         return snapshot.last_spending.get(key.hash)
     listed_at = snapshot.listing.started_at if snapshot.listing is not None else snapshot.now
     # Express the listing's time in `earliest_now`, the clock that decides when a limit resets.
     seen_at = snapshot.earliest_now - (snapshot.now - listed_at)
-    return SpendingReading(seen_at, lookup.key.credits, lookup.key.byok)
+    return SpendingReading(seen_at, observed.credits, observed.byok)
 
 
 def record_handover_spending(snapshot: Snapshot, before: Ledger, after: Ledger) -> Ledger:
@@ -376,9 +376,7 @@ def should_deactivate_for_limit(snapshot: Snapshot) -> bool:
         return snapshot.listing is not None and budget.rejects_requests()
     if deactivation.at < get_limit_period_start(budget.limit.reset, snapshot.earliest_now):
         return False
-    are_all_observed = all(
-        snapshot.find_lookup(key.hash) is not None for key in ledger.list_tracked_keys()
-    )
+    are_all_observed = snapshot.are_all_keys_observed()
     return budget.rejects_requests() or snapshot.listing is None or not are_all_observed
 
 

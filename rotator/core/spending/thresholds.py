@@ -218,13 +218,7 @@ def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:
     counts too, because most reconciles in the daemon do not look the key up. A target that has no
     served key, is deactivated or is no longer configured gets no finding.
     """
-    ledger = snapshot.observed_ledger.ledger
-    if (
-        ledger is None
-        or ledger.served is None
-        or ledger.paused
-        or not snapshot.target.is_configured
-    ):
+    if snapshot.served is None or snapshot.ledger.paused or not snapshot.target.is_configured:
         return None
     is_configured = has_configured_limit(snapshot)
     source = "" if is_configured else " The limit is set on the key at OpenRouter."

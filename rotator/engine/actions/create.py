@@ -152,10 +152,9 @@ def report_lost_settings(attempt: ActionAttempt, new_key: IssuedKey, *, emergenc
     """
     context = attempt.context
     predecessor = find_predecessor(attempt.snapshot.ledger)
-    lookup = attempt.snapshot.find_lookup(predecessor.hash) if predecessor is not None else None
-    if lookup is None or lookup.key is None:
+    old_key = attempt.snapshot.find_key(predecessor.hash) if predecessor is not None else None
+    if old_key is None:
         return
-    old_key = lookup.key
     warnings = context.fleet.inheritance
     if not warnings.has_unreported_settings(find_lost_settings(old_key, new_key)):
         return

@@ -75,9 +75,9 @@ def _is_limit_contested(attempt: ActionAttempt, action: SetKeyLimit) -> bool:
 
     That is assumed once this process has set the same limit on the key twice within a day.
     """
-    lookup = attempt.snapshot.find_lookup(action.key)
+    key = attempt.snapshot.find_key(action.key)
     amount = action.limit.amount
-    current_limit = lookup.key.limit if lookup is not None and lookup.key is not None else None
+    current_limit = key.limit if key is not None else None
     lowers = amount is not None and (current_limit is None or current_limit > amount)
     history = attempt.context.fleet.limit_history
     now = attempt.context.clock.monotonic()

@@ -25,7 +25,7 @@ from rotator.errors import AuditUnavailableError, ServiceError
 
 def observe_max_age_record(context: Context, snapshot: Snapshot) -> Snapshot:
     """Return the snapshot with the served key's record, if the key needs one and has one."""
-    schedule = _identify_schedule(snapshot.target, _get_served_key(snapshot))
+    schedule = _identify_schedule(snapshot.target, snapshot.served)
     if schedule is None:
         return snapshot
     try:
@@ -46,7 +46,7 @@ def observe_max_age_record(context: Context, snapshot: Snapshot) -> Snapshot:
 def record_age_noticed(context: Context, snapshot: Snapshot) -> None:
     """Create the served key's record if it needs one, or keep it from expiring. Errors are logged."""
     target = snapshot.target
-    schedule = _identify_schedule(target, _get_served_key(snapshot))
+    schedule = _identify_schedule(target, snapshot.served)
     if schedule is None:
         return
     if snapshot.age_noticed_at is None:
@@ -81,10 +81,6 @@ def _write_record(context: Context, target: Target, schedule: str, *, postponed:
         log.warning(
             "target %s: failed to %s the rotation for `max_age`: %s", target.name, operation, error
         )
-
-
-def _get_served_key(snapshot: Snapshot) -> ServedKey | None:
-    return snapshot.served if snapshot.observed_ledger.ledger is not None else None
 
 
 def _identify_schedule(target: Target, served: ServedKey | None) -> str | None:
