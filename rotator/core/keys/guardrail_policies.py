@@ -50,19 +50,6 @@ def find_policy_types_in_use(summaries: Iterable[PolicySummary]) -> frozenset[At
     return frozenset(summary.policy.kind for summary in summaries if summary.affects_keys)
 
 
-def exclude_mirrored_policies(
-    assigned: Iterable[Attachment],
-    summaries: Iterable[PolicySummary],
-    attached: Collection[Attachment],
-) -> frozenset[Attachment]:
-    """Return a key's policies without those that only mirror its guardrail.
-
-    The next key gets the mirrors with the guardrail. Copying them would also undo a change of the
-    configured guardrail.
-    """
-    return frozenset(assigned) - find_mirrors(summaries, attached)
-
-
 def find_mirrors(
     summaries: Iterable[PolicySummary], attached: Collection[Attachment]
 ) -> frozenset[Attachment]:

@@ -48,7 +48,7 @@ from rotator.engine.actions.restrictions import (
     narrow_missing_restrictions,
     read_possibly_missing,
 )
-from rotator.engine.context import log
+from rotator.engine.context import log, start_countdown
 from rotator.engine.observation.attachments import (
     AttachmentListings,
     get_key_attachments,
@@ -78,7 +78,6 @@ _EMERGENCY_STEP_SECONDS = EMERGENCY_WAIT_SECONDS / 2
 _READ_TIMEOUT_SECONDS = 300.0
 _REPAIR_TIMEOUT_SECONDS = 60.0
 _DETACH_TIMEOUT_SECONDS = 10.0
-_MIN_TIMEOUT_SECONDS = 0.1
 _NEW_KEY_LAG_SECONDS = 15.0
 """For how long a 400 response about a newly created key counts as transient."""
 
@@ -200,13 +199,11 @@ def attach_candidate(attempt: ActionAttempt, candidate: Candidate, timeout: floa
     Raises:
         ServiceError: a request was rejected, or did not take effect within `timeout` seconds.
     """
-    clock = attempt.context.clock
-    deadline = clock.monotonic() + timeout
+    remaining = start_countdown(attempt.context.clock, timeout)
     key = candidate.key
     attach_key(attempt, key.hash, key.workspace_id, candidate.attachments, timeout)
     old_key = find_attachment_source(attempt.snapshot.ledger, attempt.snapshot.target.key)
-    remaining = max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
-    _detach_removed_mirrors(attempt, old_key, key.hash, key.workspace_id, remaining)
+    _detach_removed_mirrors(attempt, old_key, key.hash, key.workspace_id, remaining())
 
 
 def _detach_removed_mirrors(
@@ -250,7 +247,7 @@ def attach_key(
     context = attempt.context
     issuer = attempt.context.issuer
     started_at = context.clock.monotonic()
-    deadline = started_at + timeout
+    remaining = start_countdown(context.clock, timeout)
     just_created = attempt.claim is not None and attempt.claim.kind is ClaimKind.ROTATE
 
     def is_permanent(error: ServiceError) -> bool:
@@ -264,13 +261,12 @@ def attach_key(
         delays = iter_retry_delays(_RETRY_DELAYS_SECONDS)
         while True:
             try:
-                remaining = max(_MIN_TIMEOUT_SECONDS, deadline - context.clock.monotonic())
                 if attachment.kind.is_policy:
-                    return issuer.assign_policy(key_hash, attachment, workspace, remaining)
-                return issuer.attach(key_hash, attachment, remaining)
+                    return issuer.assign_policy(key_hash, attachment, workspace, remaining())
+                return issuer.attach(key_hash, attachment, remaining())
             except ServiceError as error:
                 delay = next(delays)
-                too_late = deadline - context.clock.monotonic() <= delay or context.is_stopping()
+                too_late = remaining() <= delay or context.is_stopping()
                 if too_late or is_permanent(error):
                     raise
             context.clock.sleep(delay)
@@ -328,7 +324,6 @@ def _inherit_best_effort(attempt: ActionAttempt, candidate: Candidate) -> Candid
     After a failed read, the candidate is `unguarded`, and has what is known so far, at least from
     the ledger and the cache.
     """
-    clock = attempt.context.clock
     wait_budget = attempt.context.wait_budget
     ledger = attempt.snapshot.ledger
     settings = attempt.snapshot.target.key
@@ -336,11 +331,7 @@ def _inherit_best_effort(attempt: ActionAttempt, candidate: Candidate) -> Candid
     if find_attachment_source(ledger, settings) is None:
         return replace(candidate, attachments=attachments)
     timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
-    deadline = clock.monotonic() + timeout
-
-    def remaining() -> float:
-        return max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
-
+    remaining = start_countdown(attempt.context.clock, timeout)
     missing = candidate.missing_restrictions
     try:
         with wait_budget.charge_wait(only_on_error=True):

@@ -22,11 +22,10 @@ from rotator.core.planner.rotation import find_predecessor
 from rotator.core.reasons import Reason
 from rotator.core.rules.restrictions import is_routine_rotation
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.context import start_countdown
 from rotator.engine.observation.attachments import read_attachment_listings
 from rotator.engine.observation.policies import read_workspace_policies
 from rotator.secret import API_KEY_PATTERN
-
-_MIN_TIMEOUT_SECONDS = 0.1
 
 
 def hold_routine_rotation(attempt: ActionAttempt, opt_outs: frozenset[Restriction]) -> None:
@@ -99,11 +98,7 @@ def read_possibly_missing(
         ServiceError: a listing failed.
     """
     context = attempt.context
-    deadline = context.clock.monotonic() + timeout
-
-    def remaining() -> float:
-        return max(_MIN_TIMEOUT_SECONDS, deadline - context.clock.monotonic())
-
+    remaining = start_countdown(context.clock, timeout)
     listings = read_attachment_listings(context, workspace, timeout)
     listed = {
         attachment

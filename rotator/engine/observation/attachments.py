@@ -30,7 +30,6 @@ from rotator.engine.observation.policies import (
     needs_policy_lookup,
     read_key_policies,
     read_workspace_policies,
-    update_cached_policies,
 )
 from rotator.errors import Problem, RejectedError, ServiceError, TransientError
 
@@ -195,12 +194,9 @@ def update_cached_attachments(
     context: Context, key: ServedKey, attachments: Collection[Attachment]
 ) -> None:
     """Replace a key's attachments in the caches, after rotator has changed them."""
-    by_kind = {
-        kind: frozenset(attachment for attachment in attachments if attachment.kind is kind)
-        for kind in LISTABLE_KINDS
-    }
-    update_cached_policies(context, key, attachments)
-    for kind, of_kind in by_kind.items():
+    context.fleet.policies.update_lookup(key.hash, filter_policies(attachments))
+    for kind in LISTABLE_KINDS:
+        of_kind = frozenset(attachment for attachment in attachments if attachment.kind is kind)
         context.fleet.attachments.update_key(_listing_scope(kind, key.workspace), key.hash, of_kind)
 
 

@@ -12,13 +12,12 @@ from dataclasses import replace
 from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_policies
 from rotator.core.keys.guardrail_policies import (
     PolicyAssignment,
-    exclude_mirrored_policies,
     find_mirrors,
     find_policy_types_in_use,
 )
 from rotator.core.ledger.model import Ledger, TrackedKey
 from rotator.core.rules.conditions import ATTACHMENT_REPAIR_PERIOD
-from rotator.engine.context import Context
+from rotator.engine.context import Context, start_countdown
 from rotator.engine.fleet.caches import KeyPolicies, WorkspacePolicies
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 
@@ -27,8 +26,6 @@ _LISTING_TTL_SECONDS = 60.0
 
 _SHORT_TIMEOUT_SECONDS = 3.0
 """The timeout for listing a workspace that had no policies the last time."""
-
-_MIN_TIMEOUT_SECONDS = 0.1
 
 POLICY_PERMISSION_ADVICE = (
     "if OpenRouter's console shows guardrail policies for your account, give the management key "
@@ -50,7 +47,7 @@ def read_workspace_policies(
         ServiceError: the listing failed, and the workspace is not known to be without policies.
     """
     cache, clock = context.fleet.policies, context.clock
-    deadline = clock.monotonic() + timeout
+    remaining = start_countdown(clock, timeout)
     with cache.single_flight(timeout) as acquired:
         if not acquired:
             operation = "list guardrail policies"
@@ -58,9 +55,7 @@ def read_workspace_policies(
         # Checked under the lock, because the previous holder may have just refreshed the cache.
         listing, now = cache.get_listing(workspace), clock.monotonic()
         if listing is None or now >= listing.expires_at:
-            listing = _fetch_listing(
-                context, workspace, listing, max(_MIN_TIMEOUT_SECONDS, deadline - now)
-            )
+            listing = _fetch_listing(context, workspace, listing, remaining())
             cache.store_listing(workspace, listing)
             cache.evict_lookups_before(clock.monotonic() - ATTACHMENT_REPAIR_PERIOD.total_seconds())
         return listing
@@ -109,8 +104,7 @@ def read_key_policies(
     Raises:
         ServiceError: the lookup failed for a reason other than a missing permission.
     """
-    clock = context.clock
-    deadline = clock.monotonic() + timeout
+    remaining = start_countdown(context.clock, timeout)
     listing = read_workspace_policies(context, key.workspace, timeout)
     recorded_kinds = {policy.kind for policy in filter_policies(key.attached)}
     mirrors = find_mirrors(listing.summaries, attached)
@@ -122,9 +116,8 @@ def read_key_policies(
         return KeyPolicies(listing.read_at, permission_error=listing.permission_error)
 
     def read_assignment(kind: AttachmentKind) -> PolicyAssignment:
-        remaining = max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
         try:
-            return context.issuer.policy_assignment(key.hash, kind, key.workspace, remaining)
+            return context.issuer.policy_assignment(key.hash, kind, key.workspace, remaining())
         except (RejectedError, UnauthorizedError):
             if kind in assumed_kinds - recorded_kinds:
                 return PolicyAssignment(is_assumed=True)  # the account has no access to this type
@@ -141,7 +134,9 @@ def read_key_policies(
         opted_out = frozenset(
             kind for kind, assignment in assignments.items() if assignment.opted_out
         )
-        own_policies = exclude_mirrored_policies(assigned, listing.summaries, attached)
+        # The next key gets the mirrors with the guardrail. Copying them would also undo a change of
+        # the configured guardrail.
+        own_policies = frozenset(assigned) - mirrors
         # Only a response shows a removal. A guess would take a budget from the next key.
         emptied = {
             kind
@@ -174,13 +169,6 @@ def needs_policy_lookup(context: Context, old_key: TrackedKey, replaced_at: floa
     if lookup is None or lookup.listed_at <= replaced_at - 2 * _LISTING_TTL_SECONDS:
         return bool(find_policy_types_in_use(listing.summaries))
     return not find_policy_types_in_use(listing.summaries) <= lookup.types
-
-
-def update_cached_policies(
-    context: Context, key: TrackedKey, attached: Collection[Attachment]
-) -> None:
-    """Replace the policies in a key's cached lookup, if it has one, with those in `attached`."""
-    context.fleet.policies.update_lookup(key.hash, filter_policies(attached))
 
 
 def get_cached_policies(
