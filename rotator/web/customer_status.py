@@ -72,7 +72,7 @@ def _get_listed_status(
         version = next(refusing, lists[-1]).version  # New customers belong in the last list.
         return CustomerStatus(problem or Finding(Reason.UNKNOWN_CUSTOMER), list_version=version)
     group = customer_list.group
-    settings = customer_list.sync_result.roster.customers[customer_id]
+    settings = customer_list.roster.customers[customer_id]
     target = group.build_target(customer_id, settings)
     # A sibling group may serve the key. The roster may be newer than the last reconcile.
     names = (f"{name}/{customer_id}" for name in (group.name, *group.sibling_names))

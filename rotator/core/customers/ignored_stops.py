@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Any
 
 from rotator.core.customers.roster import SyncResult
-from rotator.core.customers.settings import InvalidSettingError, parse_settings
+from rotator.core.customers.settings import try_parse_settings
 from rotator.core.customers.vocabulary import (
     ALLOWED_PATTERN,
     EXPIRY_PATTERN,
@@ -49,10 +49,8 @@ def find_ignored_stops(sync_result: SyncResult, records: Mapping[str, Any]) -> d
         )
         if customer.access is not AccessState.ACTIVE or is_scheduled or name in deferred:
             continue
-        try:
-            record = parse_settings(records.get(name, {}))
-        except InvalidSettingError:  # reported as a validation error
-            continue
+        # A record that cannot be parsed is reported as a validation error.
+        record = try_parse_settings(records.get(name, {})) or {}
         for field, value in record.items():
             if (
                 len(field) <= _MAX_KEYWORD_LENGTH

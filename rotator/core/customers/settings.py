@@ -138,10 +138,7 @@ def merge_settings(
         is_prepaid_plan: returns whether a `plan` value is prepaid at any time. A change between two
             prepaid plans keeps the individual settings, because the limit was paid for.
     """
-    try:
-        existing = parse_settings(before) if before is not None else {}
-    except InvalidSettingError:
-        existing = {}
+    existing = try_parse_settings(before) or {}
     stays_prepaid = is_prepaid_plan(existing.get("plan")) and is_prepaid_plan(settings.get("plan"))
     replaced = {
         *settings,
@@ -168,6 +165,14 @@ def parse_settings(value: Any) -> Mapping[str, Any]:
             'must be a JSON object of settings, such as {"state": "active", "limit": 20}', "state"
         )
     return value
+
+
+def try_parse_settings(value: Any) -> Mapping[str, Any] | None:
+    """Return the settings in a list entry, or None if it is not a JSON object."""
+    try:
+        return parse_settings(value)
+    except InvalidSettingError:
+        return None
 
 
 def reject_misspelled_settings(settings: Mapping[str, Any]) -> None:

@@ -22,9 +22,8 @@ from rotator.core.customers.settings import (
     SETTING_NAMES,
     SETTING_PARSERS,
     Customer,
-    InvalidSettingError,
     encode_setting,
-    parse_settings,
+    try_parse_settings,
 )
 from rotator.core.customers.sync import sync_roster
 from rotator.core.target import NEVER_RESETS
@@ -135,7 +134,7 @@ def restore_roster_settings(
     restored = {name: value for name, value in fields.items() if name not in names}
     for name in names:
         if (settings := _to_list_entry(roster.customers.get(name))) is not None:
-            listed = _try_parse_settings(fields.get(name, {})) or {}
+            listed = try_parse_settings(fields.get(name, {})) or {}
             defaults = dict.fromkeys(listed.keys() & SETTING_PARSERS.keys(), DEFAULT)
             restored[name] = {**listed, **defaults, **settings}
     return restored
@@ -166,18 +165,10 @@ def _entry_matches(
     """
     if settings is None or name not in fields:
         return settings is None and name not in fields
-    listed = _try_parse_settings(fields[name])
+    listed = try_parse_settings(fields[name])
     compared = SETTING_NAMES
     if "plan" in settings:  # the plan determines everything else, except a prepaid limit
         compared = ("state", "plan", *(("limit",) if "limit" in settings else ()))
     return listed is not None and all(
         listed.get(setting) in (None, settings.get(setting, DEFAULT)) for setting in compared
     )
-
-
-def _try_parse_settings(value: Any) -> Mapping[str, Any] | None:
-    """Parse a customer's list entry, or return None if it is not a JSON object."""
-    try:
-        return parse_settings(value)
-    except InvalidSettingError:
-        return None

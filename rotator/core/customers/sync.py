@@ -46,7 +46,7 @@ from rotator.core.customers.settings import (
 from rotator.core.formatting import format_exact_money
 from rotator.core.keys.model import EMPTY_MAPPING, MAX_LIMIT_USD
 from rotator.core.ledger.model import SpendingReading
-from rotator.core.target import NEVER_RESETS, AccessState
+from rotator.core.target import NEVER_RESETS, STOPPED_STATES, AccessState
 
 _DAY = timedelta(days=1)
 RAISE_MAX_LIMIT_HINT = "to allow more, raise max_limit in rotator's configuration"
@@ -603,9 +603,6 @@ def _apply_stop_only(previous: Customer, entry: Any, now: datetime) -> Customer:
         state = evaluate_schedule("state", str(state), now)
     except InvalidSettingError:
         return previous
-    if previous.access is not AccessState.ACTIVE or state not in (
-        AccessState.SUSPENDED,
-        AccessState.ENDED,
-    ):
+    if previous.access is not AccessState.ACTIVE or state not in STOPPED_STATES:
         return previous
     return replace(previous, access=AccessState(state), since=now)

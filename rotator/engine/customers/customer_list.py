@@ -64,6 +64,11 @@ class CustomerList:
     repaired_fields: Mapping[str, Any] | None = None
     ignored_stops: Mapping[str, str] = field(default_factory=dict)
 
+    @property
+    def roster(self) -> Roster:
+        """The roster that the sync produced."""
+        return self.sync_result.roster
+
     def is_current(self, metadata: SecretMetadata) -> bool:
         """Return whether this result is still valid, given the list's current metadata.
 

@@ -18,7 +18,7 @@ from rotator.core.customers.settings import Customer, ErrorSubject, LimitIncreas
 from rotator.core.customers.sync import RAISE_MAX_LIMIT_HINT, sync_roster
 from rotator.core.formatting import format_configured_limit
 from rotator.core.secret_size import MAX_SECRET_ENTRIES, fits_in_secret
-from rotator.core.target import AccessState, Target
+from rotator.core.target import STOPPED_STATES, AccessState, Target
 from rotator.engine.context import Context, log
 from rotator.engine.customers.customer_list import CustomerList
 from rotator.engine.customers.store import (
@@ -215,9 +215,7 @@ class CustomerRegistry:
         if len(lists) > 1:
             lists.sort(
                 key=lambda customer_list: (
-                    list(AccessState).index(
-                        customer_list.sync_result.roster.customers[customer_id].access
-                    ),
+                    list(AccessState).index(customer_list.roster.customers[customer_id].access),
                     customer_id in customer_list.sync_result.missing,
                 )
             )
@@ -234,7 +232,7 @@ class CustomerRegistry:
         }
         is_served = next(iter(lists_by_group)) == group.name
         target = group.build_target(
-            customer_id, lists_by_group.pop(group.name).sync_result.roster.customers[customer_id]
+            customer_id, lists_by_group.pop(group.name).roster.customers[customer_id]
         )
         sibling_targets = tuple(f"{group_name}/{customer_id}" for group_name in lists_by_group)
         return replace(target, sibling_targets=sibling_targets, is_configured=is_served)
@@ -493,7 +491,7 @@ class CustomerRegistry:
     def _roster_for_path(self, group: Group, path: str) -> Roster:
         """Return the cached roster of one list, or an empty roster if it has not been read."""
         customer_list = self._lists.get((group.name, path))
-        return customer_list.sync_result.roster if customer_list is not None else Roster()
+        return customer_list.roster if customer_list is not None else Roster()
 
     def _split_by_path(
         self, group: Group, settings: Mapping[str, Mapping[str, Any]]
@@ -522,12 +520,12 @@ class CustomerRegistry:
         lists = self._lists_for_group(group.name)
         customers: dict[str, Customer] = {}
         for customer_list in lists:
-            listed = customer_list.sync_result.roster.customers
+            listed = customer_list.roster.customers
             duplicates = customers.keys() & listed.keys()
             customers |= listed
             for customer_id in duplicates:
                 applicable = find_customer_list(lists, customer_id) or customer_list
-                customers[customer_id] = applicable.sync_result.roster.customers[customer_id]
+                customers[customer_id] = applicable.roster.customers[customer_id]
         return Roster(customers)
 
 
@@ -540,9 +538,7 @@ def _log_ignored_stops(before: CustomerList | None, after: CustomerList) -> None
 def find_customer_list(lists: tuple[CustomerList, ...], customer_id: str) -> CustomerList | None:
     """Return the first list that contains a customer, or else the first that used to, or None."""
     candidates = [
-        customer_list
-        for customer_list in lists
-        if customer_id in customer_list.sync_result.roster.customers
+        customer_list for customer_list in lists if customer_id in customer_list.roster.customers
     ]
     if len(candidates) > 1:  # `missing` can have thousands of ids, so only search it if needed
         candidates.sort(key=lambda customer_list: customer_id in customer_list.sync_result.missing)
@@ -551,10 +547,7 @@ def find_customer_list(lists: tuple[CustomerList, ...], customer_id: str) -> Cus
 
 def _is_stop(settings: Mapping[str, Any]) -> bool:
     """Return whether the settings suspend or end a customer."""
-    return str(settings.get("state")).partition(" ")[0] in (
-        AccessState.SUSPENDED,
-        AccessState.ENDED,
-    )
+    return str(settings.get("state")).partition(" ")[0] in STOPPED_STATES
 
 
 def _is_stop_only(settings: Mapping[str, Any]) -> bool:

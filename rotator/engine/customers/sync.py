@@ -73,11 +73,9 @@ def sync_customer_list(
     group: Group,
     path: str,
     *,
-    exempt_ids: Collection[str] = (),
-    release_deferred: bool = False,
-    limit_increases: Mapping[str, LimitIncrease | None] | None = None,
     notify_processes: bool = False,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
+    **options: Unpack[SyncOptions],
 ) -> CustomerList:
     """Read a customer list, write the accepted changes to its roster, and return the result.
 
@@ -89,24 +87,19 @@ def sync_customer_list(
 
     Args:
         path: the path of the list's secret.
-        exempt_ids: customers that an operator has named, whose stops are never deferred.
-        release_deferred: apply all stops, even if they exceed `max_ended`.
-        limit_increases: a temporary limit increase, or None to end one, by customer id.
         notify_processes: if the roster changes, write the list again unchanged, so that every
             process re-reads the roster. Use this if something other than the list may change the
             roster, such as a plan's new limit. 0.2.0 does not know plans, and would otherwise
             keep restoring the old limits.
         settings: changes that the caller is about to write to the list, by customer id. The roster
             gets them now.
+        options: passed on to `sync_roster`.
 
     Raises:
         ServiceError: a request failed, the roster is unusable, or every attempt had a conflict.
         AuditUnavailableError: the audit trail cannot be written.
     """
     stale_write: StaleWrite | None = None
-    options = SyncOptions(
-        exempt_ids=exempt_ids, release_deferred=release_deferred, limit_increases=limit_increases
-    )
     for _ in range(MAX_WRITE_ATTEMPTS):
         max_bytes = context.fleet.document_size.max_bytes
         # Read the roster before the list. If another process syncs a newer list in between, the
@@ -119,22 +112,16 @@ def sync_customer_list(
             if not customer_list.version:
                 context.secrets.write(path, SecretFields({}), 0)
                 continue
-            if (
-                customer_list.repaired_fields is not None
-                and (detected := customer_list.sync_result.roster.stale_write) is not None
-            ):
+            repaired_fields = customer_list.repaired_fields
+            detected = customer_list.roster.stale_write
+            if repaired_fields is not None and detected is not None:
                 _repair_customer_list(
-                    context,
-                    customer_list,
-                    customer_list.repaired_fields,
-                    len(detected.customer_ids),
+                    context, customer_list, repaired_fields, len(detected.customer_ids)
                 )
                 stale_write = detected  # the next attempt records it in the roster
                 continue
-            if customer_list.sync_result.roster != stored_roster or not record.version:
-                write_roster(
-                    context, group, path, record, stored_roster, customer_list.sync_result.roster
-                )
+            if customer_list.roster != stored_roster or not record.version:
+                write_roster(context, group, path, record, stored_roster, customer_list.roster)
                 if notify_processes and stored_roster.customers and customer_list.live:
                     patch_customer_list(context, group, path, {})
         except CheckAndSetConflictError:  # another writer was first, so read again
@@ -205,11 +192,8 @@ def _evaluate_customer_list(
     # Remember an earlier stale write only while the roster still differs from it.
     if stale_write is None and replayed.stale_write is not None:
         stale_fields = reveal_list_fields(context.secrets.read(path, replayed.stale_write.version))
-        stale_write = (
-            replayed.stale_write
-            if differs_from_roster(result.roster, stale_fields, replayed.stale_write.customer_ids)
-            else None
-        )
+        if differs_from_roster(result.roster, stale_fields, replayed.stale_write.customer_ids):
+            stale_write = replayed.stale_write
     roster = replace(
         result.roster,
         write_history=write_history,

@@ -78,7 +78,7 @@ def describe_invalid_customers(runtime: Runtime) -> dict[str, str]:
         )
         for customer_list in runtime.customers.customer_lists()
         for customer, error in customer_list.sync_result.errors.items()
-        if customer not in customer_list.sync_result.roster.customers
+        if customer not in customer_list.roster.customers
     }
 
 

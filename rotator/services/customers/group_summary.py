@@ -238,7 +238,7 @@ def summarize_group(
         targets_with_key: the targets that have a working key, or None if that is unknown.
         writes_per_minute: the rate limit, which determines how long first keys may take.
     """
-    roster = customer_list.sync_result.roster
+    roster = customer_list.roster
     customers = resolve_roster_statuses(customer_list.group, roster, statuses, served_by)
     served_by_sibling = {
         customer: served_by[status.target.name]

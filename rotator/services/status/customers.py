@@ -40,7 +40,7 @@ def find_customer_settings(runtime: Runtime, names: Collection[str]) -> dict[str
         f"{customer_list.group.name}/{customer}": settings
         for customer_list in runtime.customers.customer_lists()
         if customer_list.group.is_primary  # other groups use only the state
-        for customer, settings in customer_list.sync_result.roster.customers.items()
+        for customer, settings in customer_list.roster.customers.items()
         if f"{customer_list.group.name}/{customer}" in names
     }
 
