@@ -27,10 +27,8 @@ def fits_in_secret(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
     If the current content already exceeds a default limit, the server evidently allows that much,
     so the current size is the limit.
     """
-    max_entries, max_bytes = (
-        max(MAX_SECRET_ENTRIES, len(before)),
-        max(MAX_SECRET_BYTES, measure_json_bytes(before)),
-    )
+    max_entries = max(MAX_SECRET_ENTRIES, len(before))
+    max_bytes = max(MAX_SECRET_BYTES, measure_json_bytes(before))
     return len(after) <= max_entries and measure_json_bytes(after) <= max_bytes
 
 

@@ -117,11 +117,8 @@ def open_installation(
                 config, _list_keys(context, config), record.vault_time, context.new_id()
             )
         desired = reconcile_installation(stored, config, record.vault_time)
-        return (
-            stored
-            if desired == replace(stored, instance=config.instance) and not may_write_name
-            else desired
-        )
+        is_only_name_new = desired == replace(stored, instance=config.instance)
+        return stored if is_only_name_new and not may_write_name else desired
 
     return _write_if_changed(context.ledgers, decide)
 

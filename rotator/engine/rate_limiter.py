@@ -255,12 +255,8 @@ class RateLimiter:
         """Zero the write counters if the UTC day has changed. The caller holds the lock."""
         today = self._clock.now().date()
         if today != self._day:
-            self._day, self._unsynced_writes, self._synced_writes, self._non_sign_up_writes = (
-                today,
-                0,
-                0,
-                0,
-            )
+            self._day = today
+            self._unsynced_writes = self._synced_writes = self._non_sign_up_writes = 0
 
     def _seconds_until_midnight(self) -> float:
         now = self._clock.now()
@@ -291,11 +287,8 @@ class RateLimiter:
         """Return the fraction of today's quota that is known to be used, or 0 without a quota."""
         with self._lock:
             self._reset_quota_if_new_day()
-            return (
-                (self._unsynced_writes + self._synced_writes) / self._writes_per_day
-                if self._writes_per_day
-                else 0.0
-            )
+            total_writes = self._unsynced_writes + self._synced_writes
+            return total_writes / self._writes_per_day if self._writes_per_day else 0.0
 
     def unsynced_writes(self) -> tuple[date, int]:
         """Return the UTC day, and this process's writes that the shared count lacks."""

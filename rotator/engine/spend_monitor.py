@@ -88,10 +88,8 @@ def find_current_spend_anomalies(context: Context) -> dict[str, str]:
             "monthly", get_limit_period_start("monthly", usage.observed_at) - timedelta(days=1)
         )
         last_month = read_period_usage(context.ledgers, name)
-    total_anomalies, byok_anomalies = (
-        find_spend_anomalies(usage, last_month),
-        find_spend_anomalies(usage, last_month, only_byok=True),
-    )
+    total_anomalies = find_spend_anomalies(usage, last_month)
+    byok_anomalies = find_spend_anomalies(usage, last_month, only_byok=True)
     messages: dict[str, str] = {}
     for target in context.fleet.index.find_targets({*total_anomalies, *byok_anomalies}):
         name, has_limit = target.name, target.key.limit not in (None, inf)

@@ -289,12 +289,9 @@ def collect_current_usage(
                     build_ledger_only_snapshot(context, target, observed_ledger, record.vault_time)
                 )
 
+    names = filter(is_requested, sorted({*configured, *account.keys_by_target}))
     with ThreadPoolExecutor(threads) as pool:
-        list(
-            pool.map(
-                read_ledger, filter(is_requested, sorted({*configured, *account.keys_by_target}))
-            )
-        )
+        list(pool.map(read_ledger, names))
     usage = _advance_usage_with_listing(previous, ledgers, account).with_unobserved_keys(ledgers)
     spent = {name: usage.get_target_spending(name) for name in (*ledgers, UNMANAGED_KEYS_TARGET)}
     return replace(

@@ -175,12 +175,10 @@ class Group:
             and customer.limit is not None
             and not self.is_prepaid(customer)
         )
-        return (
-            uncapped
-            if has_plan_limit
-            or self.resolve_key_settings(capped) == self.resolve_key_settings(uncapped)
-            else capped
-        )
+        if has_plan_limit:
+            return uncapped
+        has_effect = self.resolve_key_settings(capped) != self.resolve_key_settings(uncapped)
+        return capped if has_effect else uncapped
 
     def exceeds_cap(self, customer: Customer) -> bool:
         """Return whether a customer has kept a higher limit than new settings would be allowed."""
@@ -196,19 +194,14 @@ class Group:
     def effective_increase(self, customer: Customer) -> LimitIncrease | None:
         """Return the customer's temporary limit increase, or None if it has no effect."""
         without = replace(customer, limit_increase=None)
-        return (
-            customer.limit_increase
-            if self.resolve_key_settings(customer) != self.resolve_key_settings(without)
-            else None
-        )
+        has_effect = self.resolve_key_settings(customer) != self.resolve_key_settings(without)
+        return customer.limit_increase if has_effect else None
 
     def effective_limit(self, customer: Customer) -> float:
         """Return the customer's limit in US dollars: 0 if not active, and infinite if unlimited."""
-        limit = (
-            self.resolve_key_settings(customer).limit
-            if customer.access is AccessState.ACTIVE
-            else 0.0
-        )
+        if customer.access is not AccessState.ACTIVE:
+            return 0.0
+        limit = self.resolve_key_settings(customer).limit
         return inf if limit is None else limit
 
     def describe_relative_limit_error(self, customer: Customer, change: float) -> str:
@@ -221,10 +214,8 @@ class Group:
             return (
                 "there is no limit now: write the new limit as an absolute amount, without a sign"
             )
-        new_limit, direction = (
-            round(max(0.0, key.limit + change), 2),
-            "more" if change > 0 else "less",
-        )
+        new_limit = round(max(0.0, key.limit + change), 2)
+        direction = "more" if change > 0 else "less"
         unlimited_hint = ", or unlimited for no limit" if change == -1 else ""
         return f"the limit is {format_configured_limit(key)} now: write {new_limit:.15g} for {abs(change):.15g} {direction}{unlimited_hint}"
 

@@ -197,15 +197,10 @@ def next_scheduled_change(roster: Roster, now: datetime) -> datetime | None:
         for customer in roster.customers.values()
         if customer.schedules
     )
-    stale_write_expiry = (
-        [roster.stale_write.detected_at + _STALE_WRITE_RETENTION]
-        if roster.stale_write is not None
-        else []
-    )
-    return min(
-        (*increase_ends, *(changes[0][0] for changes in schedules if changes), *stale_write_expiry),
-        default=None,
-    )
+    times = [*increase_ends, *(changes[0][0] for changes in schedules if changes)]
+    if roster.stale_write is not None:
+        times.append(roster.stale_write.detected_at + _STALE_WRITE_RETENTION)
+    return min(times, default=None)
 
 
 def encode_roster(

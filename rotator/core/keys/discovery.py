@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from itertools import takewhile
 
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, iter_numbered_names
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import KeyMarker, parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
@@ -135,6 +135,9 @@ def propose_targets(
     warning_lines = [
         f"{names[location]}: {note}." for location in ours for note in warnings[location]
     ]
+    printed_lines = warning_lines[:_MAX_PRINTED_NOTES]
+    if omitted := warning_lines[_MAX_PRINTED_NOTES:]:
+        printed_lines.append(f"{len(omitted):,} more notes are in the configuration.")
     return DiscoveryResult(
         tuple(targets),
         (
@@ -143,14 +146,7 @@ def propose_targets(
             *_describe_keys_not_found(locations, keys, now),
             *_describe_keys_of_other_owners(others, customers, markers),
             *_describe_unmanageable_fields(locations, keys),
-            *warning_lines[:_MAX_PRINTED_NOTES],
-            *(
-                [
-                    f"{len(warning_lines) - _MAX_PRINTED_NOTES:,} more notes are in the configuration."
-                ]
-                if warning_lines[_MAX_PRINTED_NOTES:]
-                else []
-            ),
+            *printed_lines,
         ),
     )
 
@@ -195,13 +191,9 @@ def _assign_target_names(
     taken = set(names.values())
     for location in unnamed:
         name = slugify([*location.secret.split("/")[1:][-1:], location.field])
-        number = 1
-        while (
-            candidate := name if number == 1 else f"{name[: _MAX_TARGET_NAME_CHARS - 7]}-{number}"
-        ) in taken:
-            number += 1
-        names[location] = candidate
-        taken.add(candidate)
+        numbered = iter_numbered_names(name, _MAX_TARGET_NAME_CHARS - 7)
+        names[location] = next(candidate for candidate in numbered if candidate not in taken)
+        taken.add(names[location])
     return names
 
 

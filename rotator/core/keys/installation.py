@@ -142,11 +142,9 @@ def recover_installation_from_keys(
         OperatorActionRequiredError: several installations have this instance name.
     """
     keys = tuple(keys)
-    originals = (
-        count_valid_keys_by_installation(keys, config.copy_of, now)
-        if config.copy_of is not None
-        else {}
-    )
+    originals: Mapping[str, int] = {}
+    if config.copy_of is not None:
+        originals = count_valid_keys_by_installation(keys, config.copy_of, now)
     ids = [*count_valid_keys_by_installation(keys, config.instance, now)]
     ids = ids or [derive_copy_id(original_id, config.instance) for original_id in originals]
     if len(ids) > 1:

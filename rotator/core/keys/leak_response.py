@@ -282,12 +282,9 @@ def _describe_owner(leak: LeakAssessment) -> str:  # noqa: C901
         if not target:
             return "The account has no such key: it was deleted, or never existed."
         deleted_at = leak.owner.deleted_at
-        deletion = (
-            f"rotator deleted it on {deleted_at:%Y-%m-%d}"
-            if deleted_at is not None
-            else "it is deleted"
-        )
-        return f"It was a key of {owner}, and {deletion}."
+        if deleted_at is None:
+            return f"It was a key of {owner}, and it is deleted."
+        return f"It was a key of {owner}, and rotator deleted it on {deleted_at:%Y-%m-%d}."
     if leak.unconfigured_target:
         return f"{leak.unconfigured_target}, which is not in this configuration, may use it."
     if role is KeyRole.OF_ANOTHER:

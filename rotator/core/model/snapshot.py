@@ -442,11 +442,9 @@ class Snapshot:
     def access(self) -> AccessState:
         """The target's configured access state, or `ENDED` once both clocks have passed `ends`."""
         ends = self.target.key.ends
-        return (
-            AccessState.ENDED
-            if ends is not None and ends <= self.earliest_now
-            else self.target.access
-        )
+        if ends is not None and ends <= self.earliest_now:
+            return AccessState.ENDED
+        return self.target.access
 
     def has_clock_skew(self) -> bool:
         """Return whether the local clock and Vault's differ by more than `MAX_CLOCK_SKEW`."""

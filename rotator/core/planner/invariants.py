@@ -226,11 +226,8 @@ def _check_limit_change(snapshot: Snapshot, action: SetKeyLimit) -> str | None:
     if any(key.hash == action.key and key.limit_kept for key in ledger.list_tracked_keys()):
         return "the key keeps its own limit"
     amount = inf if action.limit.amount is None else action.limit.amount
-    return (
-        None
-        if configured_limit is not None and amount <= configured_limit
-        else "the limit exceeds the configured limit"
-    )
+    is_allowed = configured_limit is not None and amount <= configured_limit
+    return None if is_allowed else "the limit exceeds the configured limit"
 
 
 def _check_rollback(snapshot: Snapshot, action: RollBackKey) -> str | None:

@@ -51,11 +51,9 @@ def add_kv_refresh(snapshot: Snapshot, plan: Plan) -> Plan:
         return plan
     observed_ledger = snapshot.observed_ledger
     secret = snapshot.secret
-    secret_due = (
-        compute_refresh_time(secret.created_time, secret.deletion_time)
-        if _holds_active_served_key(snapshot)
-        else None
-    )
+    secret_due = None
+    if _holds_active_served_key(snapshot):
+        secret_due = compute_refresh_time(secret.created_time, secret.deletion_time)
     if secret_due is not None and secret_due <= snapshot.vault_now:
         # The claim is stored, and 0.2.0 would reject a ledger with the reason `VERSION_ENDS`.
         claim = build_claim(snapshot, ClaimKind.FENCE, Reason.VALUE_MOVED)

@@ -381,11 +381,9 @@ def _plan_rotation_or_retirement(snapshot: Snapshot) -> Plan:
     rotation = _plan_rotation(snapshot) if snapshot.target.is_configured else None
     if rotation is not None and (rotation.action is not None or rotation.needs):
         return rotation
-    blocker = (
-        rotation.findings[0]
-        if rotation is not None and rotation.reason in _RETIREMENT_BLOCKING_REASONS
-        else None
-    )
+    blocker = None
+    if rotation is not None and rotation.reason in _RETIREMENT_BLOCKING_REASONS:
+        blocker = rotation.findings[0]
     retirement = plan_retirement(snapshot, blocker)
     if rotation is None:
         served = snapshot.ledger.served

@@ -122,19 +122,14 @@ def check_overdue(snapshot: Snapshot) -> tuple[Finding, ...]:
     if compute_rotation_due(snapshot) is None:
         return ()
     # Evaluated now, the schedule would give the next window instead of the first one missed.
-    is_overdue = (
-        snapshot.earliest_now - _compute_scheduled_due(snapshot, served, served.due_from).at
-        > _OVERDUE_AFTER
-    )
+    first_due = _compute_scheduled_due(snapshot, served, served.due_from)
+    if snapshot.earliest_now - first_due.at <= _OVERDUE_AFTER:
+        return ()
     policy = snapshot.target.policy
     windows_hint = (
         f"To rotate it, rotator must run within the policy's `windows` ({policy.timezone})."
     )
-    return (
-        (Finding(Reason.OVERDUE, windows_hint if policy.windows else "", served.hash),)
-        if is_overdue
-        else ()
-    )
+    return (Finding(Reason.OVERDUE, windows_hint if policy.windows else "", served.hash),)
 
 
 def check_access_ending(snapshot: Snapshot) -> Finding | None:

@@ -37,11 +37,10 @@ def compute_next_key_attachments(
     `observed` has the attachments of the target's keys, by hash.
     """
     source = find_attachment_source(ledger, settings)
-    attachments = (
-        _compute_inherited_attachments(ledger, settings, observed, source)
-        if source is not None
-        else _to_guardrail_set(resolve_configured_guardrail(ledger, settings))
-    )
+    if source is None:
+        attachments = _to_guardrail_set(resolve_configured_guardrail(ledger, settings))
+    else:
+        attachments = _compute_inherited_attachments(ledger, settings, observed, source)
     return tuple(sorted(attachments))
 
 
@@ -83,11 +82,9 @@ def find_missing_attachments(
     recorded = frozenset(served.attached)
     predecessor = ledger.find_last_retired_key()
     decided = actual | recorded
-    expected = (
-        _compute_inherited_attachments(ledger, settings, observed, predecessor)
-        if predecessor is not None
-        else frozenset()
-    )
+    expected: frozenset[Attachment] = frozenset()
+    if predecessor is not None:
+        expected = _compute_inherited_attachments(ledger, settings, observed, predecessor)
     if served.unguarded:  # the recorded attachments may never have been applied
         expected = merge_attachments(expected, recorded)
         decided = actual - recorded

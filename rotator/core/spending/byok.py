@@ -53,11 +53,8 @@ def build_byok_alerts(snapshot: Snapshot) -> dict[str, str]:
     warning = _get_current_warning(snapshot)
     if warning is None:
         return {}
-    return {
-        f"byok {warning.limit:g} {format_timestamp(warning.since)}": _build_finding(
-            warning
-        ).sentence
-    }
+    name = f"byok {warning.limit:g} {format_timestamp(warning.since)}"
+    return {name: _build_finding(warning).sentence}
 
 
 def _build_finding(warning: LimitWarning) -> Finding:

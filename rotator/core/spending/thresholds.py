@@ -67,20 +67,16 @@ class BudgetUsage:
 
         It is also 0.0 for a limit of 0. For any other exhausted limit, it is at least 1.0.
         """
-        return (
-            max(self.spent_against_limit / self.limit, float(self.is_exhausted))
-            if self.limit
-            else 0.0
-        )
+        if not self.limit:
+            return 0.0
+        return max(self.spent_against_limit / self.limit, float(self.is_exhausted))
 
     @property
     def allowance(self) -> Allowance | None:
         """What the customer may see of the limit, or None if there is no limit."""
-        return (
-            None
-            if self.limit is None
-            else Allowance(self.spent_against_limit, self.limit, self.resets_at)
-        )
+        if self.limit is None:
+            return None
+        return Allowance(self.spent_against_limit, self.limit, self.resets_at)
 
 
 def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:

@@ -172,11 +172,9 @@ class UsageSnapshot:
     def get_target_spending(self, target: str) -> SpendingReading:
         """Return a target's spending as of `observed_at`, or zero for an unknown target."""
         reading = self.targets.get(target)
-        return (
-            SpendingReading(self.observed_at, ZERO_SPEND, ZERO_SPEND)
-            if reading is None
-            else reading.without_past_periods(self.observed_at)
-        )
+        if reading is None:
+            return SpendingReading(self.observed_at, ZERO_SPEND, ZERO_SPEND)
+        return reading.without_past_periods(self.observed_at)
 
     def get_key_usage(self, key_hash: str) -> KeyUsage | None:
         """Return a key's last reading, or None if the snapshot has none."""

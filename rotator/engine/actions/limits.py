@@ -58,11 +58,8 @@ def set_key_limit(attempt: ActionAttempt, action: SetKeyLimit) -> None:
     try:
         run_audited(attempt.context, event, lambda: issuer.set_limit(action.key, limit))
     except ServiceError as error:
-        retry_after = (
-            _RETRY_AFTER_REJECTION_SECONDS
-            if isinstance(error, RejectedError)
-            else error.retry_after
-        )
+        is_rejected = isinstance(error, RejectedError)
+        retry_after = _RETRY_AFTER_REJECTION_SECONDS if is_rejected else error.retry_after
         raise ActionFailedError(Reason.LIMIT_NOT_SET, str(error), retry_after=retry_after) from None
     now = attempt.context.clock.monotonic()
     attempt.context.fleet.limit_history.record_write(action.key, limit, now)

@@ -175,9 +175,8 @@ def _reenable_key(attempt: ActionAttempt, key_hash: str) -> None:
     def require_recent_snapshot() -> None:
         # No claim keeps an emergency away here. The key may have been disabled as leaked while this
         # process was stalled.
-        if (
-            context.clock.now() - attempt.snapshot.now
-        ).total_seconds() > MAX_OBSERVATION_AGE_SECONDS:
+        age = context.clock.now() - attempt.snapshot.now
+        if age.total_seconds() > MAX_OBSERVATION_AGE_SECONDS:
             raise ActionFailedError(Reason.READ_STALE, is_expected=True)
 
     call = partial(context.issuer.set_disabled, key_hash, disabled=False)

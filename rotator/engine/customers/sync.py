@@ -246,10 +246,8 @@ def _read_unsynced_versions(
         if version == roster.synced_version + 1:
             break  # The search ends here, whether or not this version matches the roster.
         synced = sync_roster(group, roster, versions[0], latest.vault_time).roster
-        was_unchanged, is_unchanged = (
-            is_unchanged,
-            extend_write_history(roster, synced) == roster.write_history,
-        )
+        was_unchanged = is_unchanged
+        is_unchanged = extend_write_history(roster, synced) == roster.write_history
         if was_unchanged and is_unchanged:
             break
     return versions

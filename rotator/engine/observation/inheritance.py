@@ -96,11 +96,8 @@ def read_predecessor_listings(
     rejection = listings[AttachmentKind.GUARDRAIL].rejection
     if not emergency and rejection is not None and _has_guardrail_budget(context, snapshot):
         raise rejection
-    if (
-        unlisted := {*old_key.attached}
-        - filter_policies(old_key.attached)
-        - get_key_attachments(listings, old_key.hash)
-    ):
+    listable = {*old_key.attached} - filter_policies(old_key.attached)
+    if unlisted := listable - get_key_attachments(listings, old_key.hash):
         # The ledger has attachments that the listings lack. A cached listing may be outdated, so
         # read again before concluding that an operator removed them.
         listings = read_attachment_listings(context, workspace, timeout, force_refresh=True)

@@ -162,12 +162,10 @@ def _has_toggled_retiring_key(snapshot: Snapshot, account: AccountListing) -> bo
         return False
     previous_keys = snapshot.listing.keys if snapshot.listing is not None else {}
     for entry in snapshot.ledger.retiring:
-        is_recorded_disabled = entry.disabled_at is not None and not entry.enabled_by_hand
-        was_disabled = (
-            previous_keys[entry.hash].disabled
-            if entry.hash in previous_keys
-            else is_recorded_disabled
-        )
+        if entry.hash in previous_keys:
+            was_disabled = previous_keys[entry.hash].disabled
+        else:
+            was_disabled = entry.disabled_at is not None and not entry.enabled_by_hand
         key = account.keys.get(entry.hash)
         if key is not None and key.disabled is not was_disabled:
             return True
