@@ -254,8 +254,15 @@ class KeyIndex:
             unmanaged = self.unmanaged_references(key_hash)
             return frozenset((*self._entries_by_key.get(key_hash, ()), *unmanaged.values()))
 
-    def list_former_keys(self, target: Target) -> tuple[RetiringKey, ...]:
-        """Return the old keys that the ledgers of a renamed target's former names track."""
+    def is_tracked_by_configured_target(self, key_hash: str) -> bool:
+        """Return whether a configured target serves a key, or has a ledger entry for it."""
+        with self._lock:
+            return key_hash in self._serving_targets_by_key or any(
+                name in self._targets for name in self._entries_by_key.get(key_hash, ())
+            )
+
+    def list_former_keys(self, target: Target, ledger: Ledger) -> tuple[RetiringKey, ...]:
+        """Return the old keys that a renamed target's former names track, and its ledger does not."""
         with self._lock:
             return tuple(
                 entry.key
@@ -263,6 +270,7 @@ class KeyIndex:
                 for name, entry in entries.items()
                 if name not in self._targets and entry.target.secret == target.secret
                 if isinstance(entry.key, RetiringKey) and entry.key.removal is not RemovalMode.NEVER
+                if not ledger.tracks_key(entry.key.hash)
             )
 
     def list_unconfigured_keys(self) -> Mapping[str, str]:

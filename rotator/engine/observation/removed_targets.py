@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import logging
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 
 from rotator.core.ledger.model import Ledger
@@ -12,10 +13,35 @@ from rotator.engine.context import Context, log
 from rotator.engine.fleet.key_index import build_unconfigured_target
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.ledgers import match_ledger_names, read_ledger
-from rotator.errors import ServiceError
+from rotator.errors import RejectedError, ServiceError
 
 _MAX_REMOVED_CUSTOMERS = 200
 """`status` reads no more ledgers of a removed group, which can be large. A run reads them all."""
+
+
+def _list_target_names(context: Context, account: AccountListing) -> list[str]:
+    """Return the sorted names of all targets that may have keys in the account, configured or not.
+
+    The targets are found by the markers in their keys' names. Imported keys have no marker, so the
+    ledgers are listed too if the account has such a key, and no configured target knows it.
+    """
+    names = set(account.keys_by_target)
+    unmarked = set(account.keys).difference(*account.keys_by_target.values())
+    if not all(map(context.fleet.index.is_tracked_by_configured_target, unmarked)):
+        with suppress(ServiceError):  # an older policy may not allow the listing
+            names.update(match_ledger_names(context.ledgers, "*"))
+    return sorted(names)
+
+
+def find_removed_targets(
+    context: Context, account: AccountListing, configured: Container[str]
+) -> Iterator[Target]:
+    """Index the targets that are not in `configured`, and yield those that still have keys."""
+    names = (name for name in _list_target_names(context, account) if name not in configured)
+    for target, ledger in _read_ledgers(context, names):
+        has_old_key = any(key.hash in account.keys for key in ledger.retiring)
+        if has_old_key or target.name in account.keys_by_target:
+            yield target
 
 
 def find_removed_targets_past_deadline(
@@ -23,16 +49,9 @@ def find_removed_targets_past_deadline(
 ) -> tuple[Target, ...]:
     """Return the unconfigured targets whose ledger has an enabled old key past its deadline.
 
-    The targets are found by the markers in their keys' names. Imported keys have no marker, so the
-    ledgers are listed too if the account has such a key. A customer is read only if several of the
-    customer's keys are enabled.
+    A customer is read only if several of the customer's keys are enabled.
     """
-    candidates = dict.fromkeys(account.keys_by_target)
-    marked = {key for keys in account.keys_by_target.values() for key in keys}
-    if any(not key.disabled and key.hash not in marked for key in account.keys.values()):
-        with suppress(ServiceError):  # an older policy may not allow the listing
-            candidates |= dict.fromkeys(match_ledger_names(context.ledgers, "*"))
-    names = context.fleet.index.unconfigured_names(candidates)
+    names = context.fleet.index.unconfigured_names(_list_target_names(context, account))
     customers = [
         name
         for name in names
@@ -40,12 +59,9 @@ def find_removed_targets_past_deadline(
         if sum(not account.keys[key].disabled for key in account.keys_by_target[name]) > 1
     ]
     standalone = [name for name in names if parse_customer_ref(name) is None]
-    return tuple(
-        build_unconfigured_target(name, ledger)
-        for name in (*standalone, *customers[:_MAX_REMOVED_CUSTOMERS])
-        if (ledger := _read_ledger(context, name)) is not None
-        if may_have_key_past_deadline(ledger, context.clock.now())
-    )
+    ledgers = _read_ledgers(context, (*standalone, *customers[:_MAX_REMOVED_CUSTOMERS]))
+    now = context.clock.now()
+    return tuple(target for target, ledger in ledgers if may_have_key_past_deadline(ledger, now))
 
 
 def read_unconfigured_targets(context: Context, pattern: str) -> Iterator[Target]:
@@ -56,20 +72,25 @@ def read_unconfigured_targets(context: Context, pattern: str) -> Iterator[Target
     Raises:
         ServiceError: the ledgers could not be listed.
     """
-    names = match_ledger_names(context.ledgers, pattern)
-    for name in context.fleet.index.unconfigured_names(names):
-        if (ledger := _read_ledger(context, name)) is not None:
-            yield build_unconfigured_target(name, ledger)
+    names = context.fleet.index.unconfigured_names(match_ledger_names(context.ledgers, pattern))
+    return (target for target, _ in _read_ledgers(context, names))
 
 
-def _read_ledger(context: Context, name: str) -> Ledger | None:
-    """Read, index and return a ledger. None if it is missing, unusable or cannot be read."""
-    try:
-        ledger = read_ledger(context.ledgers, name)
-    except (
-        ServiceError
-    ) as error:  # we may have no permission to read another configuration's target
-        log.debug("target %s: %s", name, error)
-        return None
-    context.fleet.index.update_from_ledger(name, ledger)
-    return ledger
+def log_unreadable_target(name: str, error: ServiceError) -> None:
+    """Log why a target that is not configured could not be read."""
+    # We may never have permission to read the target of another configuration.
+    level = logging.DEBUG if isinstance(error, RejectedError) else logging.ERROR
+    log.log(level, "target %s: %s", name, error)
+
+
+def _read_ledgers(context: Context, names: Iterable[str]) -> Iterator[tuple[Target, Ledger]]:
+    """Index and yield each ledger with a stand-in for its target. Unusable ones are left out."""
+    for name in names:
+        try:
+            ledger = read_ledger(context.ledgers, name)
+        except ServiceError as error:
+            log_unreadable_target(name, error)
+            continue
+        if ledger is not None:
+            context.fleet.index.update_from_ledger(name, ledger)
+            yield build_unconfigured_target(name, ledger), ledger

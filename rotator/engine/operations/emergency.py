@@ -306,11 +306,8 @@ class _EmergencyRotation:
         context = self._operation.context
         target = self._operation.target
         scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS)
-        keys = tuple(
-            key
-            for key in context.fleet.index.list_former_keys(target)
-            if not ledger.tracks_key(key.hash) and key.hash not in self._added_former_keys
-        )
+        former_keys = context.fleet.index.list_former_keys(target, ledger)
+        keys = tuple(key for key in former_keys if key.hash not in self._added_former_keys)
         if keys:
             edit_ledger(context, target, AddLeakedFormerKeys(keys))
             self._added_former_keys.update(key.hash for key in keys)
@@ -319,13 +316,12 @@ class _EmergencyRotation:
     def _take_over_former_keys(self, ledger: Ledger) -> None:
         """Let a renamed target retire the old keys of its former name.
 
-        Runs find a former name only through the keys that were created for it. The leaked key may
-        have been the last of them, and an imported old key would then stay enabled unnoticed.
+        The leaked key may be the last that the former name's ledger records as served. Once it is
+        gone, that ledger's old keys would only be reported, and never disabled.
         """
         context = self._operation.context
         target = self._operation.target
-        former_keys = context.fleet.index.list_former_keys(target)
-        if keys := tuple(key for key in former_keys if not ledger.tracks_key(key.hash)):
+        if keys := context.fleet.index.list_former_keys(target, ledger):
             edit_ledger(context, target, AddFormerKeys(keys))
 
     def _flag_in_peer_ledgers(self, hashes: Iterable[str]) -> None:

@@ -61,8 +61,9 @@ def decide_keys(
     ledger = snapshot.observed_ledger.ledger or build_empty_ledger(snapshot)
     awaits_hook = ledger.is_delivery_pending and _may_await_hook(snapshot, hooks)
     entries = {entry.hash: entry for entry in _list_entries(snapshot, ledger, account)}
-    if revoke:  # otherwise the ledger of the former name retires these keys
-        for former in _list_former_keys(context, snapshot.target):
+    # Without `revoke`, the ledger of the former name retires the old keys from before a rename.
+    if revoke and not _has_other_owner(context, snapshot.target):
+        for former in context.fleet.index.list_former_keys(snapshot.target, ledger):
             entries.setdefault(former.hash, former)
     decisions = []
     for entry in entries.values():
@@ -94,11 +95,10 @@ def _list_entries(
             yield build_retiring_key(key, ledger.secret, since=snapshot.now, why=Reason.ORPHANED)
 
 
-def _list_former_keys(context: Context, target: Target) -> tuple[RetiringKey, ...]:
-    """Return the old keys from before a rename, unless another target has the secret by now."""
-    index = context.fleet.index
-    owner = index.find_target_by_secret(target.secret)
-    return index.list_former_keys(target) if owner is None or owner.name == target.name else ()
+def _has_other_owner(context: Context, target: Target) -> bool:
+    """Return whether another target has this target's secret by now."""
+    owner = context.fleet.index.find_target_by_secret(target.secret)
+    return owner is not None and owner.name != target.name
 
 
 def _is_in_secret(snapshot: Snapshot, digest: str) -> bool:

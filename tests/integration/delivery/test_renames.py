@@ -157,7 +157,7 @@ def test_an_imported_old_key_still_retires_if_the_former_name_s_only_key_leaks(a
     assert not app.stand.works(app.first)
 
 
-def test_status_reports_an_old_key_of_a_removed_target_that_never_created_a_key(app):
+def test_an_old_key_of_a_removed_target_that_never_created_a_key_is_reported(app):
     app.configure()
     app.wait()
     app.use(app.first)
@@ -166,6 +166,18 @@ def test_status_reports_an_old_key_of_a_removed_target_that_never_created_a_key(
     app.wait(None)
     app.env.unlink()
     app.stand.write(names=["other"])
-    app.wait(None, days=20)
+    assert f"rotator remove {NAME}" in app.wait(3, days=20)
     assert app.stand.works(app.first)
-    assert f"rotator remove {NAME}" in app.run("status", code=None)
+    assert f"rotator remove {NAME}" in app.run("status", code=3)
+
+
+def test_an_unused_old_key_of_a_removed_target_that_never_created_a_key_is_retired(app):
+    app.configure(files=[])
+    app.wait()
+    pasted = app.stand.make_key()
+    app.stand.put(pasted)
+    app.wait(None)
+    app.stand.write(names=["other"])
+    app.drain()
+    assert not app.stand.works(app.first)
+    assert app.stand.works(pasted)
