@@ -70,11 +70,9 @@ def redact(text: str) -> str:
     for pattern, mask in _TEXT_PATTERNS:
         if pattern.search(text):  # much cheaper than `sub`, and nearly always false
             text = pattern.sub(mask, text)
-    return (
-        _NAMED_CREDENTIAL_PATTERN.sub(rf"\1\2{MASK}", text)
-        if _NAMED_CREDENTIAL_PATTERN.search(text)
-        else text
-    )
+    if _NAMED_CREDENTIAL_PATTERN.search(text):
+        return _NAMED_CREDENTIAL_PATTERN.sub(rf"\1\2{MASK}", text)
+    return text
 
 
 def redact_bytes(data: bytes) -> bytes:

@@ -148,10 +148,8 @@ class AccountWatcher:
         self._last_listing_error = ""
         # Only reconciles of targets with an invalid served key need the listing later.
         state.listing = listing if context.fleet.dead_keys.dead_targets() else None
-        state.budget_usage, state.budget_usage_at = (
-            update_usage(context, snapshots, listing),
-            listing.started_at,
-        )
+        state.budget_usage = update_usage(context, snapshots, listing)
+        state.budget_usage_at = listing.started_at
         if state.resynced_at is not None:  # until then, adopted keys would seem to be unmanaged
             state.key_alerts = {**state.key_alerts, **self._collect_key_alerts(context, listing)}
         request_count = 1 + len(listing.workspaces) + len(listing.keys) // 100

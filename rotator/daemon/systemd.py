@@ -83,10 +83,8 @@ class SystemdNotifier:
 
 def _read_watchdog_seconds(environment: Mapping[str, str]) -> float | None:
     """Return systemd's watchdog timeout, or None if it is unset or meant for another process."""
-    watchdog_pid, microseconds = (
-        environment.get("WATCHDOG_PID"),
-        environment.get("WATCHDOG_USEC", ""),
-    )
+    watchdog_pid = environment.get("WATCHDOG_PID")
+    microseconds = environment.get("WATCHDOG_USEC", "")
     if watchdog_pid not in (None, str(os.getpid())) or not microseconds.isdecimal():
         return None
     return int(microseconds) / 1e6 or None

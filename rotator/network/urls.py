@@ -33,11 +33,9 @@ def format_origin(url: str | None) -> str:
     except ValueError:
         return "an unknown address"
     host = parts.netloc.rpartition("@")[2]
-    return (
-        sanitize_message(f"{parts.scheme}://{host}")
-        if parts.scheme and host
-        else "an unknown address"
-    )
+    if parts.scheme and host:
+        return sanitize_message(f"{parts.scheme}://{host}")
+    return "an unknown address"
 
 
 def is_ip_address(host: str) -> bool:

@@ -334,11 +334,10 @@ def merge_related_entries(
             served_keys.pop(target, None)
             if entry.reason == Reason.WITHDRAWN and target in withdrawn_targets:
                 continue  # rotator merely observed its own withdrawal
-            withdrawn_targets = (
-                withdrawn_targets | {target}
-                if entry.what is HistoryEntryKind.WITHDRAWN
-                else withdrawn_targets - {target}
-            )
+            if entry.what is HistoryEntryKind.WITHDRAWN:
+                withdrawn_targets = withdrawn_targets | {target}
+            else:
+                withdrawn_targets = withdrawn_targets - {target}
         elif entry.what in (
             HistoryEntryKind.DISABLED,
             HistoryEntryKind.ENABLED,
@@ -390,11 +389,9 @@ def _annotate_old_key_entry(entry: HistoryEntry, ledger: Ledger | None) -> Histo
     suffix = "" if entry.reason in _ROUTINE_REASONS else f". {_describe_reason(entry.reason)}"
     suffix = " after a leak" if entry.reason in EMERGENCY_REASONS else suffix
     sentence = f"key {format_short_hash(entry.key)} {entry.what}{suffix}".rstrip(". ")
-    last_used_at = (
-        old_key.last_used_at
-        if old_key is not None and entry.what is HistoryEntryKind.DISABLED
-        else None
-    )
+    last_used_at = None
+    if old_key is not None and entry.what is HistoryEntryKind.DISABLED:
+        last_used_at = old_key.last_used_at
     return replace(entry, sentence=sentence, last_used_at=last_used_at)
 
 

@@ -173,10 +173,8 @@ def open_audit_history(path: Path, since: datetime) -> AuditHistory:
                 files_by_first_line.setdefault(line, candidate)
             elif cause := _explain_missing_events(b"".join(head), is_current=candidate == path):
                 unreadable[str(candidate)] = cause
-    first_lines, since_text = (
-        sorted(files_by_first_line, key=lambda line: line[_TIMESTAMP_SLICE]),
-        format_audit_timestamp(since).encode(),
-    )
+    first_lines = sorted(files_by_first_line, key=lambda line: line[_TIMESTAMP_SLICE])
+    since_text = format_audit_timestamp(since).encode()
     oldest_event = parse_event(first_lines[0].rstrip(b"\n")) if first_lines else None
     # Of the files that start before the period, only the newest can extend into it.
     started_before = sum(line[_TIMESTAMP_SLICE] <= since_text for line in first_lines)

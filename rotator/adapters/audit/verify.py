@@ -282,10 +282,8 @@ def _check_links_between_files(chains: list[ChainSegment]) -> Iterator[AuditFind
         first_with_id = by_chain_id.setdefault(chain.last.chain, chain)
         first_with_prev = by_prev.setdefault(chain.prev, chain)
         if first_with_id is not chain:
-            kind, detail = (
-                AuditFindingKind.TAMPERED,
-                f"{first_with_id.file} has the same chain: one of them is a copy",
-            )
+            kind = AuditFindingKind.TAMPERED
+            detail = f"{first_with_id.file} has the same chain: one of them is a copy"
         elif chain.prev == GENESIS_DIGEST:
             continue
         elif first_with_prev is not chain:

@@ -165,8 +165,6 @@ def _to_redacted_text(value: object) -> str:
     except Exception:  # noqa: BLE001 - a library's __repr__ may raise anything
         text = f"<{type(value).__name__}>"
     text = redact(text)
-    return (
-        text
-        if len(text) <= _MAX_VALUE_CHARS
-        else text[:_MAX_VALUE_CHARS] + "\N{HORIZONTAL ELLIPSIS}"
-    )
+    if len(text) <= _MAX_VALUE_CHARS:
+        return text
+    return text[:_MAX_VALUE_CHARS] + "\N{HORIZONTAL ELLIPSIS}"

@@ -463,11 +463,9 @@ class VaultClient:
 
 def _as_string_list(value: object) -> list[str]:
     """Return the non-empty strings in a JSON list, or an empty list for any other value."""
-    return (
-        [item for item in value if item and isinstance(item, str)]
-        if isinstance(value, list)
-        else []
-    )
+    if isinstance(value, list):
+        return [item for item in value if item and isinstance(item, str)]
+    return []
 
 
 def validate_secret_path(path: str) -> None:

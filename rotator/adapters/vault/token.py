@@ -145,11 +145,9 @@ class VaultTokenManager:
                 return None
             self._relogin_not_before = now + MIN_RELOGIN_INTERVAL_SECONDS
             replacement = self._log_in()
-            return (
-                replacement
-                if replacement.grant.token.sha256() != rejected.grant.token.sha256()
-                else None
-            )
+            if replacement.grant.token.sha256() != rejected.grant.token.sha256():
+                return replacement
+            return None
 
     def revoke_own_tokens(self) -> None:
         """Revoke the tokens from rotator's own logins, unless Vault is slow or unavailable.

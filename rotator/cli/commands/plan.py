@@ -168,11 +168,9 @@ def describe_next_step(row: StatusRow) -> str:
     ]
     if not stage_ends:
         is_temporary = any(finding.reason is Reason.TEMPORARY for finding in target_plan.findings)
-        return (
-            f"let access expire ({Reason.TEMPORARY})"
-            if is_temporary
-            else f"check again ({target_plan.reason})"
-        )
+        if is_temporary:
+            return f"let access expire ({Reason.TEMPORARY})"
+        return f"check again ({target_plan.reason})"
     _, stage = min(stage_ends)
     return f"{_NEXT_STEP_BY_STAGE[stage]} ({stage})"
 

@@ -172,11 +172,9 @@ def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool)
     shown_rows = visible_rows(rows, show_all=show_all)
     for row in shown_rows:
         view, served = row.view, row.view.served
-        age = (
-            format_age((now - served.effective_minted_at).total_seconds())
-            if served is not None
-            else "-"
-        )
+        age = "-"
+        if served is not None:
+            age = format_age((now - served.effective_minted_at).total_seconds())
         key = served.hash[:12] if served is not None else "-"
         due = format_time_until(view.next_due, now) if view.hold is None else "on hold"
         old_keys = view.labeled_old_key_summary if is_terminal() else view.old_key_summary

@@ -74,11 +74,10 @@ def backup(session: CliSession, file: str, *, force: bool) -> int:
     try:
         # A signal must not end the process while a temporary file has keys.
         with interruptible_caller():
-            result = (
-                back_up_to_stream(config, table, sys.stdout.buffer)
-                if file == "-"
-                else back_up_to_file(config, table, Path(file), confirm)
-            )
+            if file == "-":
+                result = back_up_to_stream(config, table, sys.stdout.buffer)
+            else:
+                result = back_up_to_file(config, table, Path(file), confirm)
     except CancelledError:
         warn(f"{file} exists, so no backup was written: choose another name, or add --force")
         return exit_codes.FAILURE

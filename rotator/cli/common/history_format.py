@@ -23,11 +23,9 @@ def format_entry(entry: HistoryEntry, now: datetime, *, with_target: bool = Fals
     if entry.last_used_at is not None:
         line += f", last used {format_entry_time(entry.last_used_at, now).strip()}"
     if entry.times > 1:
-        until = (
-            f", until {format_entry_time(entry.until, now).strip()}"
-            if entry.until is not None
-            else ""
-        )
+        until = ""
+        if entry.until is not None:
+            until = f", until {format_entry_time(entry.until, now).strip()}"
         line += f" ({entry.times} times{until})"
     return line
 

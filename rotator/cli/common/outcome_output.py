@@ -107,11 +107,9 @@ def print_next_steps(outcomes: Iterable[Outcome]) -> None:
         )
     elif served:
         old_keys_disabled = any(outcome.keys for outcome in served)
-        impact = (
-            f" Applications' requests are rejected until they read {pronoun}."
-            if old_keys_disabled
-            else ""
-        )
+        impact = ""
+        if old_keys_disabled:
+            impact = f" Applications' requests are rejected until they read {pronoun}."
         print_terminal_hint(f"The {key_is} now served.{impact}")
     elif day:
         print_terminal_hint(

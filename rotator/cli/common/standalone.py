@@ -75,11 +75,9 @@ def warn_about_ignored_configs(session: CliSession) -> None:
 
 def management_key_source(key_file: Path | None) -> SecretSource:
     """Return where the management key is read from: `key_file`, or else the environment."""
-    return (
-        SecretSource(file=key_file.absolute())
-        if key_file
-        else SecretSource(env=MANAGEMENT_KEY_ENV_VAR)
-    )
+    if key_file:
+        return SecretSource(file=key_file.absolute())
+    return SecretSource(env=MANAGEMENT_KEY_ENV_VAR)
 
 
 def read_management_key(session: CliSession, key_file: Path | None) -> Secret:

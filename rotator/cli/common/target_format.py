@@ -143,11 +143,9 @@ def _detail_lines(
             f"{format_hash(key_hash)}. If this key is not needed, run {disable_command}",
         )
     if status.hold is not None:
-        until = (
-            f" until {_format_time(status, status.hold.until, now)}"
-            if status.hold.until is not None
-            else ""
-        )
+        until = ""
+        if status.hold.until is not None:
+            until = f" until {_format_time(status, status.hold.until, now)}"
         yield (
             "held",
             f"by {status.hold.by} since {format_timestamp(status.hold.at)}{until}: {status.hold.why}",
@@ -183,11 +181,9 @@ def _limit_lines(status: TargetStatus, served: ServedKey) -> Iterator[tuple[str,
         yield "limit", f"{format_limit(limit.amount, limit.reset)} (set on the key at OpenRouter)"
     elif limit is not None and limit.amount is not None:
         is_period_inherited = limit.reset is not None and status.target.key.limit_reset is None
-        origin = (
-            " (period inherited from the key; set `limit_reset` to change it)"
-            if is_period_inherited
-            else ""
-        )
+        origin = ""
+        if is_period_inherited:
+            origin = " (period inherited from the key; set `limit_reset` to change it)"
         yield "limit", f"{format_limit(limit.amount, limit.reset)}{origin}"
 
 

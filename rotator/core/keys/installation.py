@@ -116,11 +116,9 @@ def create_installation(
             whether the state was lost or the keys belong to another installation.
     """
     if count := sum(count_valid_keys_by_installation(keys, config.instance, now).values()):
-        restore = (
-            " If you have a backup, run `rotator store restore FILE` instead."
-            if config.store_table == "[store]"
-            else ""
-        )
+        restore = ""
+        if config.store_table == "[store]":
+            restore = " If you have a backup, run `rotator store restore FILE` instead."
         raise OperatorActionRequiredError(
             f"No state was found at {config.state_path}, but the account has {count} working "
             f'key{"s" if count > 1 else ""} of the instance "{config.instance}". If the state was '

@@ -207,10 +207,8 @@ class Reconciler:
         """Return a failure report for an unexpected exception, so that the target backs off."""
         # Only rotator's own errors are known to have no secret in their message.
         detail = str(error) if isinstance(error, RotatorError) else type(error).__name__
-        now, previous_failure = (
-            self._state.clock.now(),
-            self._state.registry.failures().get(target.name),
-        )
+        now = self._state.clock.now()
+        previous_failure = self._state.registry.failures().get(target.name)
         cause = FailureCause(Reason.DEFECT, f"unexpected: {detail}")
         failure = build_next_failure(target.name, previous_failure, cause, now)
         return ReconcileReport(target, now, None, None, (), failure, failure.next_try)

@@ -156,11 +156,9 @@ class LiveScreen(Screen):
 def create_screen() -> Screen:
     """Return the live screen if standard output is a capable terminal, else the plain display."""
     console = Console(highlight=False, emoji=False, markup=False)
-    return (
-        LiveScreen(console)
-        if console.is_terminal and not console.is_dumb_terminal
-        else PlainScreen()
-    )
+    if console.is_terminal and not console.is_dumb_terminal:
+        return LiveScreen(console)
+    return PlainScreen()
 
 
 def _render_call_counts(calls: int, failed: int) -> Text:

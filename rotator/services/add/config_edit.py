@@ -54,11 +54,10 @@ def _edit_targets_and_hooks(plan: AddPlan, config: Config, text: str) -> str:
             text = toml_edit.append_table(text, _render_new_target(target))
         text = _edit_settings(text, target)
         if (change := target.hook) is not None and not change.is_unchanged:
-            text = (
-                toml_edit.append_table(text, editor.render_hook(change.hook))
-                if change.index is None
-                else editor.update_hook(text, change.index, change.hook)
-            )
+            if change.index is None:
+                text = toml_edit.append_table(text, editor.render_hook(change.hook))
+            else:
+                text = editor.update_hook(text, change.index, change.hook)
     return text
 
 

@@ -84,11 +84,10 @@ def plan_add(given: PlanInput) -> AddPlan:
         # New settings are no reason to restart the application, even if a delivery is pending.
         return AddPlan((replace(_plan_existing_target(given, stored, (), None), delivers=False),))
     warnings = [file.git_warning for file in given.files if file.git_warning]
-    targets = (
-        [_plan_push_target(given)]
-        if request.push is not None
-        else _plan_file_targets(given, warnings)
-    )
+    if request.push is not None:
+        targets = [_plan_push_target(given)]
+    else:
+        targets = _plan_file_targets(given, warnings)
     warnings += list_command_warnings(request, given.environ)
     plans = tuple(_plan_hooks(given, target) for target in targets)
     for plan in plans:

@@ -91,11 +91,9 @@ def _suggest_add_command(customer_list: CustomerList, customer: str) -> str:
         else _ADD_OPTION_BY_SETTING
     )
     option = {"state": "", **options}.get(subject.setting)
-    return (
-        f", or run `rotator customer add {shlex.quote(customer)}{option}`"
-        if option is not None
-        else ""
-    )
+    if option is not None:
+        return f", or run `rotator customer add {shlex.quote(customer)}{option}`"
+    return ""
 
 
 def describe_unserved_customers(runtime: Runtime) -> dict[str, str]:

@@ -120,11 +120,9 @@ class VaultEnvironment:
         if variable is None:
             return None
         try:
-            return (
-                SecretSource(env=variable.name)
-                if "@" in variable.value
-                else parsers.parse_url(variable.value)
-            )
+            if "@" in variable.value:
+                return SecretSource(env=variable.name)
+            return parsers.parse_url(variable.value)
         except ValueError:
             problem = (
                 "must be http://HOST:PORT or https://HOST:PORT; rotator supports no other proxies"
@@ -133,11 +131,9 @@ class VaultEnvironment:
 
     def _find_proxy(self, address: str) -> EnvironmentVariable | None:
         """Return the proxy variable if the address uses HTTPS. Plain HTTP is never proxied."""
-        return (
-            self.get("VAULT_PROXY_ADDR", "VAULT_HTTP_PROXY")
-            if urlsplit(address).scheme == "https"
-            else None
-        )
+        if urlsplit(address).scheme == "https":
+            return self.get("VAULT_PROXY_ADDR", "VAULT_HTTP_PROXY")
+        return None
 
     def build_settings(self, address: str) -> VaultSettings:
         """Return the connection settings for Vault, or raise `InvalidRequestError`."""
