@@ -8,12 +8,14 @@ whose subject is the start of the process, such as imports or the executable, st
 from __future__ import annotations
 
 import atexit
+import fcntl
 import io
 import multiprocessing
 import os
 import signal
 import subprocess
 import sys
+import termios
 import threading
 import time
 from collections.abc import Mapping, Sequence
@@ -53,30 +55,42 @@ class ForkedCommand:
         environment: Mapping[str, str],
         cwd: Path,
         *,
+        stdin: int | None = None,
         output: tuple[int, int] | None = None,
+        prelude: str = "",
         clock_offset: timedelta = timedelta(),
     ) -> None:
         """Start the command.
 
         Args:
+            stdin: a file descriptor for standard input, instead of a pipe. A terminal also
+                becomes the command's controlling terminal.
             output: file descriptors for standard output and error. With them the command has no
-                pipes, and its standard input is empty.
+                pipes, and its standard input is empty by default.
+            prelude: Python code to run before the entry point.
             clock_offset: how far the command's clock is ahead of the system's.
         """
         self.args = ["rotator", *arguments]
+        self.stdin: IO[str] | None = None
+        if stdin is not None:
+            child_input = os.dup(stdin)
+        elif output is not None:
+            child_input = os.open(os.devnull, os.O_RDONLY)
+        else:
+            child_input, writer = os.pipe()
+            self.stdin = os.fdopen(writer, "w", encoding="utf-8")
         if output is None:
-            stdin, stdout, stderr = os.pipe(), os.pipe(), os.pipe()
-            self.stdin = os.fdopen(stdin[1], "w", encoding="utf-8")
+            stdout, stderr = os.pipe(), os.pipe()
             self.stdout = os.fdopen(stdout[0], encoding="utf-8")
             self.stderr = os.fdopen(stderr[0], encoding="utf-8")
-            child_ends = (stdin[0], stdout[1], stderr[1])
+            child_ends = (child_input, stdout[1], stderr[1])
         else:
-            child_ends = (os.open(os.devnull, os.O_RDONLY), *map(os.dup, output))
+            child_ends = (child_input, *map(os.dup, output))
         # multiprocessing passes a file descriptor to a child if it is wrapped in a Connection.
         streams = [Connection(end) for end in child_ends]
         self._process = _CONTEXT.Process(
             target=_run,
-            args=(self.args, dict(environment), cwd, streams, clock_offset),
+            args=(self.args, dict(environment), cwd, streams, prelude, clock_offset),
             daemon=True,
         )
         with _EXIT_CODES:
@@ -106,8 +120,9 @@ class ForkedCommand:
         """Write `given` to standard input, close it, and return all output after the exit."""
         if not self._output:
             self._output = [_read_in_background(self.stdout), _read_in_background(self.stderr)]
-            with suppress(BrokenPipeError), self.stdin:
-                self.stdin.write(given or "")
+            if self.stdin is not None:
+                with suppress(BrokenPipeError), self.stdin:
+                    self.stdin.write(given or "")
         self.wait(timeout)
         stdout, stderr = (output.result(timeout) for output in self._output)
         return stdout, stderr
@@ -147,12 +162,17 @@ def _run(
     environment: dict[str, str],
     cwd: Path,
     streams: list[Connection],
+    prelude: str,
     clock_offset: timedelta,
 ) -> None:
     """Set up the forked child like a new process, and call the real entry point."""
     for descriptor, stream in enumerate(streams):
         os.dup2(stream.fileno(), descriptor)
         stream.close()
+    if os.isatty(0):
+        # A password prompt opens /dev/tty, which would otherwise be the developer's terminal.
+        os.setsid()
+        fcntl.ioctl(0, termios.TIOCSCTTY, 0)
     sys.stdin = _text_stream(0, "r")
     sys.stdout = _text_stream(1, "w")
     sys.stderr = _text_stream(2, "w", errors="backslashreplace", buffering=1)
@@ -163,6 +183,7 @@ def _run(
     os.chdir(cwd)
     if clock_offset:
         shift_system_clock(clock_offset)
+    exec(prelude, {})  # noqa: S102 - the code is a test's own
 
     from rotator.cli import main
 

@@ -29,6 +29,8 @@ from tests.support.tiers import FULL
 FIELD = "OPENROUTER_API_KEY"
 ORGANIZATION_ID = "org_sandbox"
 
+_ENTRY_POINT = "from rotator.cli import main; main()"
+
 CONFIG_TEMPLATE = """\
 instance = "test"
 
@@ -197,16 +199,26 @@ class Stand:
         self.sandbox.vault.add_policy("least", allowed)
         return self.sandbox.vault.add_token(("least",))
 
-    def start(self, *arguments: str, python: str | None = None, **environment: str) -> Process:
-        """Start a command in a new process, through the entry point or the code in `python`."""
+    def start(
+        self, *arguments: str, prelude: str = "", python: str | None = None, **environment: str
+    ) -> Process:
+        """Start a command in a new process.
+
+        `prelude` is code that runs before the entry point, for example to inject a fault. `python`
+        is code that replaces the entry point, and always gets a new interpreter.
+        """
         argv = ["--config", str(self.path), *arguments]
         environment = {"PATH": os.environ["PATH"], **self.environment, **environment}
         offset = ShiftedClock.offset
         # Only a forked command can be given the clock of `fixed_date`.
         if (self.fork or offset) and python is None and can_fork(environment):
-            process = ForkedCommand(argv, environment, self.folder, clock_offset=offset)
+            process = ForkedCommand(
+                argv, environment, self.folder, prelude=prelude, clock_offset=offset
+            )
         else:
             assert not offset, "a new interpreter would not have the date of `fixed_date`"
+            if prelude:
+                python = f"{prelude}\n{python or _ENTRY_POINT}"
             entry = [EXECUTABLE] if python is None else [sys.executable, "-c", python]
             process = subprocess.Popen(
                 [*entry, *argv],

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import os
 import pty
-import subprocess
 
-from tests.support.paths import EXECUTABLE
+from tests.support.forkserver import ForkedCommand
 from tests.support.stand import Stand
 
 
@@ -14,11 +13,10 @@ def on_a_terminal(stand: Stand, answer: str, *words: str) -> tuple[int, str, str
     """Run a command with `answer` typed on a terminal. Return its exit code, stdout and stderr."""
     master, slave = pty.openpty()
     os.write(master, answer.encode())
-    result = subprocess.run(
-        [EXECUTABLE, "--config", stand.path, *words],
-        env={"PATH": os.environ["PATH"], **stand.environment},
-        stdin=slave, capture_output=True, text=True, timeout=240, check=False,
-    )  # fmt: skip
+    arguments = ["--config", str(stand.path), *words]
+    environment = {"PATH": os.environ["PATH"], **stand.environment}
+    process = ForkedCommand(arguments, environment, stand.folder, stdin=slave)
+    stdout, stderr = process.communicate(timeout=240)
     os.close(master)
     os.close(slave)
-    return result.returncode, result.stdout, result.stderr
+    return process.wait(), stdout, stderr

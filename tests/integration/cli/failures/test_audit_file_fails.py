@@ -15,22 +15,18 @@ from tests.support.stand import FIELD, Stand
 WITH_FULL_DISK = """\
 import resource, sys
 sys.dont_write_bytecode = True  # Python would leave a cut file
-from rotator.cli.app import run_cli
 resource.setrlimit(resource.RLIMIT_FSIZE, ({size}, resource.RLIM_INFINITY))
-run_cli()
 """
 
 
 WITH_ROOT_OWNED_FILE = """\
 import os
-from rotator.cli.app import run_cli
 real = os.open
 def refused(path, *rest, **more):
     if str(path).endswith("audit.jsonl"):
         raise PermissionError(13, "Permission denied")
     return real(path, *rest, **more)
 os.open = refused
-run_cli()
 """
 """Simulates an audit file that `sudo` created and the service account cannot open.
 
@@ -40,7 +36,7 @@ Real file permissions would have no effect if the tests run as root.
 
 def on_a_full_disk(stand: Stand, *words: str, given: str = "") -> subprocess.CompletedProcess[str]:
     """Run a command that cannot grow any file beyond the current size of the audit trail."""
-    process = stand.start(*words, python=WITH_FULL_DISK.format(size=stand.audit.stat().st_size))
+    process = stand.start(*words, prelude=WITH_FULL_DISK.format(size=stand.audit.stat().st_size))
     out, err = process.communicate(given, timeout=240)
     return subprocess.CompletedProcess(words, process.returncode, out, err)
 
@@ -89,11 +85,11 @@ def test_an_audit_file_owned_by_root_is_reported_and_does_not_block_an_emergency
 ) -> None:
     stand.call("run", "--once")
     leaked_key = stand.value()
-    process = stand.start("rotate", "billing-api", python=WITH_ROOT_OWNED_FILE)
+    process = stand.start("rotate", "billing-api", prelude=WITH_ROOT_OWNED_FILE)
     _, err = process.communicate(timeout=240)
     assert process.returncode == 1
     assert "audit.jsonl: Permission denied" in err.splitlines()[0]
-    process = stand.start("leaked", "--yes", python=WITH_ROOT_OWNED_FILE)
+    process = stand.start("leaked", "--yes", prelude=WITH_ROOT_OWNED_FILE)
     _, err = process.communicate(leaked_key, timeout=240)
     assert process.returncode == 3, err
     assert "Save the following lines" in err

@@ -12,7 +12,6 @@ import subprocess
 from pathlib import Path
 
 from tests.support.forkserver import ForkedCommand
-from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand
 
 Ran = subprocess.CompletedProcess[str]
@@ -57,11 +56,13 @@ def on_a_terminal(
     stand: Stand, *typed: str, words: tuple[str, ...] = ("leaked",)
 ) -> tuple[int, str]:
     """Respond to each prompt with one text, and return the exit code and the terminal output."""
-    program = str(EXECUTABLE)
-    words = (program, "--config", str(stand.path), *words)
-    pid, terminal = pty.fork()
-    if pid == 0:
-        os.execve(program, words, {"PATH": os.environ["PATH"], **stand.environment})  # noqa: S606 - no shell is needed
+    arguments = ["--config", str(stand.path), *words]
+    environment = {"PATH": os.environ["PATH"], **stand.environment}
+    terminal, slave = pty.openpty()
+    process = ForkedCommand(
+        arguments, environment, stand.folder, stdin=slave, output=(slave, slave)
+    )
+    os.close(slave)
     shown, answers = b"", list(typed)
     while select.select([terminal], [], [], 60)[0]:
         try:
@@ -70,5 +71,9 @@ def on_a_terminal(
             break
         if answers and shown.endswith(b": "):
             os.write(terminal, answers.pop(0).encode())
-    os.close(terminal)
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), " ".join(shown.decode().split())
+    try:
+        # The streams close just before the exit, and a hangup at that moment would kill the command.
+        code = process.wait(timeout=60)
+    finally:
+        os.close(terminal)
+    return code, " ".join(shown.decode().split())

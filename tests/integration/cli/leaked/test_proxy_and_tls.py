@@ -15,13 +15,11 @@ from tests.support.stand import Stand
 
 TWO_ADDRESSES = """\
 import socket
-from rotator.cli.app import run_cli
 look_up = socket.getaddrinfo
 def two(host, *rest, **more):
     places = ("127.0.0.2", "127.0.0.1") if host == "two.test" else (host,)
     return [each for place in places for each in look_up(place, *rest, **more)]
 socket.getaddrinfo = two
-run_cli()
 """
 
 
@@ -33,10 +31,8 @@ def add(stand: Stand, lines: str) -> None:
     stand.path.write_text(text)
 
 
-def stop(
-    stand: Stand, leaked_key: str, python: str | None = None
-) -> subprocess.CompletedProcess[str]:
-    process = stand.start("leaked", "--yes", python=python)
+def stop(stand: Stand, leaked_key: str, prelude: str = "") -> subprocess.CompletedProcess[str]:
+    process = stand.start("leaked", "--yes", prelude=prelude)
     out, err = process.communicate(leaked_key, timeout=240)
     return subprocess.CompletedProcess("leaked", process.returncode, out, err)
 
