@@ -155,8 +155,11 @@ def test_the_sdk_completes_a_chat_with_a_minted_key(sdk: OpenRouter, sandbox: Sa
 def test_the_sdk_raises_its_typed_errors(sdk: OpenRouter, sandbox: Sandbox) -> None:
     with pytest.raises(errors.BadRequestResponseError, match="No update fields provided"):
         sdk.api_keys.update(hash=sdk.api_keys.create(name="x").data.hash)
-    with pytest.raises(errors.UnauthorizedResponseError, match="User not found"):
-        client(sandbox, "sk-or-v1-unknown").api_keys.list()
+    with (
+        client(sandbox, "sk-or-v1-unknown") as stranger,
+        pytest.raises(errors.UnauthorizedResponseError, match="User not found"),
+    ):
+        stranger.api_keys.list()
     sandbox.account.changes_per_day = 0
     with pytest.raises(errors.TooManyRequestsResponseError) as caught:
         sdk.api_keys.create(name="y")
