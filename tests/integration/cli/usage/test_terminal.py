@@ -22,6 +22,7 @@ from rotator.cli.wrapping import wrap_line
 from rotator.core.formatting import format_age, format_time_until
 from tests.integration.cli.terminal import on_a_terminal
 from tests.support.customers import GROUP, PLANS
+from tests.support.forkserver import ForkedCommand
 from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand
 
@@ -228,11 +229,8 @@ def test_completion_offers_commands_and_configured_targets(stand: Stand) -> None
             "COMP_CWORD": str(len(words.split(" ")) - 1),
             "ROTATOR_CONFIG": str(stand.path),
         }
-        program = EXECUTABLE
-        result = subprocess.run(
-            [program], env=environment, capture_output=True, text=True, check=False
-        )
-        return result.stdout
+        stdout, _ = ForkedCommand([], environment, stand.folder).communicate(timeout=240)
+        return stdout
 
     assert "plain,rotate" in offered("rotator rot")
     assert offered("rotator rotate bil").split() == ["plain,billing-api", "plain,billing-web"]
