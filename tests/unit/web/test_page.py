@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -59,31 +60,35 @@ NAMES = {name_of(number) for number in range(1000)}
 
 
 @pytest.mark.parametrize(
-    ("sample", "headline", "tone"),
+    ("build", "headline", "tone"),
     [
-        (fleet(0), "No target is configured", "wait"),
-        (fleet(1), "The only target is healthy", "fine"),
-        (fleet(30), "All 30 targets are healthy", "fine"),
-        (fleet(30, busy=True), "No target needs attention", "fine"),
-        (fleet(30, bad=1), "1 of 30 targets needs attention", "bad"),
-        (fleet(30, bad=3), "3 of 30 targets need attention", "bad"),
-        (fleet(1, bad=1), "The only target needs attention", "bad"),
-        (with_customers(fleet(3), 43), "All 3 targets and all 43 customers are healthy", "fine"),
-        (with_customers(fleet(3), 4, bad=1), "1 of 4 customers needs attention", "bad"),
+        (lambda: fleet(0), "No target is configured", "wait"),
+        (lambda: fleet(1), "The only target is healthy", "fine"),
+        (lambda: fleet(30), "All 30 targets are healthy", "fine"),
+        (lambda: fleet(30, busy=True), "No target needs attention", "fine"),
+        (lambda: fleet(30, bad=1), "1 of 30 targets needs attention", "bad"),
+        (lambda: fleet(30, bad=3), "3 of 30 targets need attention", "bad"),
+        (lambda: fleet(1, bad=1), "The only target needs attention", "bad"),
         (
-            with_customers(fleet(3, bad=1), 4, bad=1),
+            lambda: with_customers(fleet(3), 43),
+            "All 3 targets and all 43 customers are healthy",
+            "fine",
+        ),
+        (lambda: with_customers(fleet(3), 4, bad=1), "1 of 4 customers needs attention", "bad"),
+        (
+            lambda: with_customers(fleet(3, bad=1), 4, bad=1),
             "1 of 3 targets and 1 of 4 customers need attention",
             "bad",
         ),
-        (fleet(30, bad=30), "All 30 targets need attention", "bad"),
-        (fleet(1000, bad=1000), "All 1,000 targets need attention", "bad"),
+        (lambda: fleet(30, bad=30), "All 30 targets need attention", "bad"),
+        (lambda: fleet(1000, bad=1000), "All 1,000 targets need attention", "bad"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_the_headline_summarizes_the_fleet(
-    sample: Sample, headline: str, tone: str, clock: FakeClock
+    build: Callable[[], Sample], headline: str, tone: str, clock: FakeClock
 ) -> None:
-    page = render_page(sample, clock)
+    page = render_page(build(), clock)
     assert page.one("h1").text == headline
     assert tone in page.one("section", "verdict").classes
     assert page.all("title")[0].text.startswith(headline)
