@@ -82,7 +82,8 @@ def test_a_full_customer_list_does_not_prevent_disabling_the_keys(customers: Sta
 
 
 def test_settings_nested_too_deeply_stop_no_suspension(customers: Stand) -> None:
-    data = '{"data": {"beta": {}, "acme": {"a": ' + '{"a": ' * 480 + "1" + "}" * 483
+    # Too deep for a recursive comparison, but not for the sandbox, even under a coverage tracer.
+    data = '{"data": {"beta": {}, "acme": {"a": ' + '{"a": ' * 450 + "1" + "}" * 453
     vault, token = customers.sandbox.vault_url, customers.sandbox.vault_token
     written = httpx.post(
         f"{vault}/v1/secret/data/customers", headers={"X-Vault-Token": token}, content=data
