@@ -90,16 +90,23 @@ def find_current_spend_anomalies(context: Context) -> dict[str, str]:
         last_month = read_period_usage(context.ledgers, name)
     total_anomalies = find_spend_anomalies(usage, last_month)
     byok_anomalies = find_spend_anomalies(usage, last_month, only_byok=True)
+    index = context.fleet.index
+    # After a rename, the served key's spending counts for the former name until the next rotation.
+    former_names = {
+        name: owner for name, owner in usage.attributed_to.items() if not index.find_target(owner)
+    }
     messages: dict[str, str] = {}
-    for target in context.fleet.index.find_targets({*total_anomalies, *byok_anomalies}):
-        name, has_limit = target.name, target.key.limit not in (None, inf)
+    anomalous = {*total_anomalies, *byok_anomalies}
+    for target in index.find_targets({*anomalous, *former_names}):
+        name = target.name if target.name in anomalous else former_names[target.name]
+        has_limit = target.key.limit not in (None, inf)
         if not has_limit and name in total_anomalies:
-            messages[name] = (
+            messages[target.name] = (
                 f"{total_anomalies[name]}. It has no `limit` in the configuration: "
                 "set one, or stop the application"
             )
         elif has_limit and name in byok_anomalies and not _limit_counts_byok(context, target):
-            messages[name] = (
+            messages[target.name] = (
                 f"{byok_anomalies[name]}, through BYOK. Its limit does not count BYOK: set "
                 "`include_byok_in_limit = true`, or stop the application"
             )

@@ -60,7 +60,9 @@ def update_usage(
     The cache is left unchanged if it has no figures for today yet, or around midnight UTC.
     """
     observed, previous = tuple(snapshots), context.fleet.usage.latest
-    current = _advance_usage_with_listing(previous, _index_ledgers_by_target(observed), account)
+    current = _advance_usage_with_listing(
+        previous, _index_ledgers_by_target(observed, account), account
+    )
     # The first listing of a day is left to the next resync, because `save_usage` needs the previous
     # day's figures to close a week or month.
     if (
@@ -94,12 +96,19 @@ def _advance_usage_with_listing(
     )
 
 
-def _index_ledgers_by_target(snapshots: Iterable[Snapshot]) -> Mapping[str, Ledger]:
-    """Return the snapshots' ledgers by target name, skipping targets that have none."""
+def _index_ledgers_by_target(
+    snapshots: Iterable[Snapshot], account: AccountListing
+) -> Mapping[str, Ledger]:
+    """Return the snapshots' ledgers by target name, skipping targets that have none.
+
+    A removed target without a marked key is skipped too. Reports find removed targets only by
+    markers, so they would not show spending that is attributed to it.
+    """
     return {
         snapshot.target.name: snapshot.ledger
         for snapshot in snapshots
         if snapshot.observed_ledger.ledger is not None
+        if snapshot.target.is_configured or snapshot.target.name in account.keys_by_target
     }
 
 
@@ -139,7 +148,7 @@ def save_usage(
                 # The known usage is newer than this listing.
                 return
             current = _advance_usage_with_listing(
-                previous, _index_ledgers_by_target(observed), account
+                previous, _index_ledgers_by_target(observed, account), account
             )
             if previous is not None:
                 # Before the usage is overwritten, so that a crash in between cannot lose a period.

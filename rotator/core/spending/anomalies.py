@@ -83,7 +83,7 @@ def describe_key_anomaly(key: IssuedKey, now: datetime, *, only_byok: bool = Fal
 
 def _describe_anomaly(today: float, periods: list[tuple[float, int]]) -> str:
     """Describe today's spending if it is far above that of each (amount, days), or return ""."""
-    baseline = max((amount / days for amount, days in periods if days), default=inf)
+    baseline = max((max(0.0, amount) / days for amount, days in periods if days), default=inf)
     if today < _MIN_ANOMALY_USD or today <= _ANOMALY_FACTOR * baseline:
         return ""
     return f"has spent {format_money(today)} today, compared with a usual {format_money(baseline)} a day"

@@ -181,3 +181,21 @@ def test_an_unused_old_key_of_a_removed_target_that_never_created_a_key_is_retir
     app.drain()
     assert not app.stand.works(app.first)
     assert app.stand.works(pasted)
+
+
+@pytest.mark.parametrize("is_imported", [True, False])
+def test_a_renamed_target_s_spending_is_reported_and_can_cause_a_warning(
+    fixed_date, app, is_imported
+):
+    app.configure(files=[])
+    app.wait()
+    if is_imported:
+        app.stand.put(app.stand.make_key())
+    else:
+        app.run("rotate", NAME)
+    app.wait(None)
+    rename(app)
+    app.wait(hours=1)
+    app.stand.sandbox.account.spend(app.stand.served(), 110.0)
+    assert "web: has spent $110 today" in app.wait(None, hours=1)
+    assert "$110" in app.run("spend")
