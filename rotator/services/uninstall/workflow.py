@@ -299,11 +299,12 @@ def _remove_old_keys(
 def _may_succeed_later(report: ReconcileReport, started_at: datetime) -> bool:
     """Return whether a target has work left that only needs another attempt.
 
-    No process retries the delivery or the rotation of an unconfigured target, so such a failure
-    stays recorded forever. The keys that it leaves enabled are listed instead.
+    No process retries the delivery or the rotation of an unconfigured target, or replaces an old
+    key that was put back into its secret. Such a failure stays recorded forever, so the keys that
+    it leaves enabled are listed instead.
     """
     if (failure := report.failure) is not None:
         is_current = report.plan is None or failure.next_try > started_at
-        if is_current and failure.reason is not Reason.HOOK_FAILED:
+        if is_current and failure.reason not in (Reason.HOOK_FAILED, Reason.STILL_SERVED):
             return True
     return report.plan is not None and report.plan.reason is Reason.CLAIMED

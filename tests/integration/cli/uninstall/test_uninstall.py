@@ -73,6 +73,24 @@ def test_an_old_key_that_another_target_serves_is_not_listed_for_deletion(stand:
     assert stand.served("billing") in served
 
 
+def test_an_old_key_that_was_put_back_does_not_block_the_uninstall(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    old = stand.make_key()
+    stand.put(old)
+    stand.call("run", "--once")
+    old_hash = stand.served()
+    stand.call("rotate", "billing-api")
+    stand.put(old)
+    stand.times.shift += timedelta(days=3)
+    result = stand.call("uninstall", "--yes")
+    assert result.exit_code == 0, result.output
+    assert left(stand) == []
+    assert stand.sandbox.account.works(old_hash)
+    assert old_hash in result.stdout
+
+
 def test_a_daemon_must_be_stopped_first(stand: Stand) -> None:
     with running(stand):
         eventually(lambda: f"{STATE}spend/last-run" in left(stand), "it gave its sign of life")
