@@ -88,8 +88,11 @@ def _list_key_rows(plan: RemovePlan) -> Iterator[Row]:
         yield _LABELS[decision.fate], describe_key(decision.key)
         if decision.cause:
             yield "", f"because {decision.cause}"
-        elif decision.fate is KeyFate.RETIRES:
+        elif decision.fate is KeyFate.RETIRES and plan.is_discoverable:
             yield "", "a later run disables it once it is unused"
+        elif decision.fate is KeyFate.RETIRES:
+            command = f"rotator keys disable {short_hash(decision.hash)}"
+            yield "", f"run `{command}` once it is unused, because runs may not list the ledgers"
     if not plan.keys:
         yield "Keys", "none that works"
 

@@ -28,7 +28,7 @@ def _list_target_names(context: Context, account: AccountListing) -> list[str]:
     names = set(account.keys_by_target)
     unmarked = set(account.keys).difference(*account.keys_by_target.values())
     if not all(map(context.fleet.index.is_tracked_by_configured_target, unmarked)):
-        with suppress(ServiceError):  # an older policy may not allow the listing
+        with suppress(ServiceError):  # the listing is an optional rule of the Vault policy
             names.update(match_ledger_names(context.ledgers, "*"))
     return sorted(names)
 

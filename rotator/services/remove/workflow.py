@@ -62,6 +62,7 @@ class RemovePlan:
         keys: the fate of each working key.
         successor: the configured target that serves this target's secret after a rename, or None.
         last_run: when rotator last ran, or None if no run is known.
+        is_discoverable: whether later runs can find the target, to retire its old keys.
     """
 
     config: Config = field(compare=False)
@@ -71,6 +72,7 @@ class RemovePlan:
     keys: tuple[KeyDecision, ...] = ()
     successor: str | None = None
     last_run: LastRun | None = field(default=None, compare=False)
+    is_discoverable: bool = True
 
     def select_keys(self, fate: KeyFate) -> tuple[KeyDecision, ...]:
         return tuple(key for key in self.keys if key.fate is fate)
@@ -145,7 +147,8 @@ def _make_plan(loaded: Config, name: str, caller: Caller, *, revoke: bool) -> Re
         context, _ = runtime.load_targets(context)
         snapshot = _observe(context, target)
         account = fetch_keys_by_hash(runtime.issuer, caller.warn)
-        _read_peers(context, name, account, revoke=revoke)
+        can_list_ledgers = _read_peers(context, name, account, revoke=revoke)
+        has_marked_key = any(map(snapshot.find_own_marker, account.values()))
         last_run, _ = read_last_run(runtime.ledgers, config.rules) or (None, "")
         others = (other for other in config.targets if other.name != name)
         return replace(
@@ -154,6 +157,7 @@ def _make_plan(loaded: Config, name: str, caller: Caller, *, revoke: bool) -> Re
             keys=decide_keys(context, snapshot, account, config.hooks, revoke=revoke),
             successor=next((other.name for other in others if other.secret == target.secret), None),
             last_run=last_run,
+            is_discoverable=has_marked_key or can_list_ledgers,
         )
 
 
@@ -177,8 +181,11 @@ def _observe(context: Context, target: Target) -> Snapshot:
     return inspect_known_files(context, replace(snapshot, delivery_record=record))
 
 
-def _read_peers(context: Context, name: str, hashes: Collection[str], *, revoke: bool) -> None:
-    """Read the other targets, because a key that one of them uses must not be revoked."""
+def _read_peers(context: Context, name: str, hashes: Collection[str], *, revoke: bool) -> bool:
+    """Read the other targets, because a key that one of them uses must not be revoked.
+
+    Returns whether the policy allows listing and reading the ledgers of unconfigured targets.
+    """
     if (unread := observe_stale_peers(context, name, hashes)) and revoke:
         raise RotatorError(
             f"cannot revoke the keys of {name}, because {format_names(unread)} may use them and "
@@ -186,6 +193,7 @@ def _read_peers(context: Context, name: str, hashes: Collection[str], *, revoke:
         )
     if isinstance(error := scan_peer_ledgers(context), TransientError):
         raise error
+    return error is None
 
 
 def _settle_keys(plan: RemovePlan, target: Target, caller: Caller, *, revoke: bool) -> None:
