@@ -12,6 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import pairwise
 
 from rotator.core.keys.marker import parse_marker
 from rotator.sandbox.consumers import ConsumerFleet, Report
@@ -56,6 +57,7 @@ class RotationCost:
         provider, vault: the requests to each service, as `METHOD route`.
         busy: how many lookups found the old key in use.
         stale: how many lookups or reads were repeated because they had become stale.
+        missed_readings: how many reconciles came too late for an old key's baseline reading.
         log: one line for each request, with its time.
     """
 
@@ -65,6 +67,7 @@ class RotationCost:
     vault: tuple[str, ...]
     busy: int
     stale: int
+    missed_readings: int
     log: tuple[str, ...]
 
     @property
@@ -72,6 +75,7 @@ class RotationCost:
         """Whether the rotation took more requests than its budget allows."""
         provider = _budget(PROVIDER_CALLS, self.keys_created) + self.busy + self.stale
         vault = _budget(VAULT_CALLS, self.keys_created) + 3 * self.busy + self.stale
+        vault += 2 * self.missed_readings
         return len(self.provider) > provider or len(self.vault) > vault
 
     def describe(self) -> str:
@@ -342,20 +346,23 @@ def _count_requests(target: str, calls: list[_Call]) -> RotationCost:
     creates = [call for call in calls if call.name == "POST /api/v1/keys"]
     deletes = [call for call in calls if call.name.startswith("DELETE ")]
     old_hash = deletes[-1].name.rpartition("/")[2]
-    replaced_at = creates[0].at if creates else calls[0].at
+    provider = [call for call in calls if call.service == "openrouter"]
+    # The lookup before a creation is part of the creation's budget.
     lookups = [
         call
-        for call in calls
-        if call.name == f"GET /api/v1/keys/{old_hash}" and call.at > replaced_at
+        for call, following in pairwise(provider)
+        if call.name == f"GET /api/v1/keys/{old_hash}" and following not in creates
     ]
     writes = [call for call in calls if call.name.startswith(("PATCH ", "DELETE "))]
     return RotationCost(
         target=target,
         keys_created=len(creates),
-        provider=tuple(call.name for call in calls if call.service == "openrouter"),
+        provider=tuple(call.name for call in provider),
         vault=tuple(call.name for call in calls if call.service == "vault"),
         busy=sum(map(_found_busy, lookups)),
         stale=sum(_grew_stale(call, calls) for call in writes),
+        # One for each new key, and one for the key that was created just before the last deletion.
+        missed_readings=min(_count_empty_reconciles(calls), len(creates) + 1),
         log=tuple(_format_call(call, calls[0].at) for call in calls),
     )
 
@@ -390,3 +397,17 @@ def _grew_stale(write: _Call, calls: list[_Call]) -> bool:
         and write.at - lookups[-2] > LOOKUP_VALID_FOR
         and lookups[-1] - lookups[-2] < 2 * LOOKUP_VALID_FOR
     )
+
+
+def _count_empty_reconciles(calls: list[_Call]) -> int:
+    """Return how many reconciles only read the ledger and the secret's metadata.
+
+    The daemon wakes to read an old key's spending within `quiet_for` of the publication. With the
+    two seconds of `POLICY`, the margin for Vault's clock can make it too late for that reading.
+    """
+    starts = [index for index, call in enumerate(calls) if _is_ledger_read(call)]
+    return sum(later - earlier == 2 for earlier, later in pairwise(starts))
+
+
+def _is_ledger_read(call: _Call) -> bool:
+    return call.name.startswith("GET /v1/secret/data/") and "/state/targets/" in call.name

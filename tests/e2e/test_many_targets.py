@@ -34,7 +34,8 @@ def test_targets_rotate_under_load_without_failed_calls_orphaned_keys_or_excess_
             targets=targets,
             policy=POLICY,
             timeout="10s",
-            daemon={"claim_timeout": '"40s"'},
+            # A poll of the secrets would count as a request of some rotation.
+            daemon={"claim_timeout": '"40s"', "watch": '"1h"'},
         )
         load_report = run_under_load(installation, openrouter, vault, SECONDS, MIN_ROTATIONS)
 
