@@ -56,7 +56,8 @@ def choose_rollback_key(snapshot: Snapshot) -> RetiringKey | Finding:
     ]
     if candidates:
         return max(
-            candidates, key=lambda entry: (entry.why not in _MAYBE_SERVED_REASONS, entry.since)
+            candidates,
+            key=lambda entry: (entry.why not in _MAYBE_SERVED_REASONS, entry.get_serving_order()),
         )
     if compromised:
         return Finding(Reason.NO_OLDER_KEY, _COMPROMISED_KEY_HINT)

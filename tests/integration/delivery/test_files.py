@@ -289,6 +289,17 @@ def test_undoing_a_half_delivered_rotation_delivers_the_old_key_again(app, undo)
     assert app.key() == (app.folder / "pushed").read_text() == app.first
 
 
+def test_a_rollback_chooses_the_later_of_two_keys_whose_grace_periods_restarted_together(app):
+    app.configure(app.hook("restart"))
+    app.set_failing("restart")
+    app.run("rotate", NAME, code=3)
+    second = app.key()
+    app.set_failing("restart", fails=False)
+    app.run("rotate", NAME)
+    app.run("rollback", NAME)
+    assert app.key() == second
+
+
 def test_a_configuration_from_before_files_was_set_respects_the_file(app):
     """A daemon has such a configuration from `rotator add` until its restart."""
     app.configure()
