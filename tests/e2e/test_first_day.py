@@ -97,6 +97,8 @@ def test_every_main_command_works(shell, tmp_path, real_vault, organization_id, 
         config.write_text(short + '\n[daemon]\nadopt_over = "0s"\n')
         eventually(run_until_first_key_is_deleted, "the first key is rotated and deleted")
         config.write_text(defaults + GROUP.format(prefix=prefix))
+        # With so short a period, a run can reach its limit of steps before it delivers its last key.
+        rotator("run", "--once")
 
         before = application_key()
         rotator("rotate", "billing")
