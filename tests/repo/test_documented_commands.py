@@ -320,7 +320,8 @@ EXAMPLES = [
 def test_each_example_in_the_command_reference_runs(request, monkeypatch, example: str) -> None:
     stand = request.getfixturevalue("embedded" if "rotator store" in example else "stand")
     group = NO_PLANS.format(name="customers") if "no plans" in example else samples("toml")[0]
-    stand.write(["billing-api", "search"], more=group)
+    added = ["billing"] if "rotator remove" in example else []  # the name in the examples of `add`
+    stand.write(["billing-api", "search", *added], more=group)
     if "--mount" in example:
         stand.path.write_text(stand.path.read_text().replace("secret/apps", "team/kv/apps"))
         run(stand, example)
