@@ -23,6 +23,7 @@ from rotator.cli.app import cli
 from rotator.config import Config, load
 from rotator.sandbox.server import Sandbox
 from tests.support.forkserver import ForkedCommand, Process, can_fork
+from tests.support.json_lines import parse_complete_lines
 from tests.support.paths import EXECUTABLE
 from tests.support.tiers import FULL
 
@@ -278,10 +279,10 @@ class Stand:
         }
 
     def events(self) -> list[dict[str, Any]]:
-        """Return the events in the audit trail."""
+        """Return the events in the audit trail, which a daemon may be appending to."""
         if not self.audit.exists():
             return []
-        return [json.loads(line) for line in self.audit.read_text().splitlines()]
+        return parse_complete_lines(self.audit.read_bytes())
 
     def state(self) -> str:
         """Return all secrets and keys as text, so that a test can check that nothing changed."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,6 +12,7 @@ from rotator.core.formatting import format_target_count
 from rotator.sandbox.server import Sandbox
 from tests.deployment.guides import blocks, run_quickstart
 from tests.deployment.systemd.machine import SOURCE, Machine, copy_source
+from tests.support.json_lines import parse_complete_lines
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, FIELD, eventually
@@ -173,8 +173,7 @@ class SystemdHost:
 
     def events(self) -> list[dict[str, Any]]:
         """Return the events in the audit trail."""
-        text = self.machine.read("/var/log/rotator/audit.jsonl")
-        return [json.loads(line) for line in text.splitlines()]
+        return parse_complete_lines(self.machine.read("/var/log/rotator/audit.jsonl").encode())
 
 
 @pytest.fixture(scope="session")
