@@ -101,8 +101,8 @@ def _index_ledgers_by_target(
 ) -> Mapping[str, Ledger]:
     """Return the snapshots' ledgers by target name, skipping targets that have none.
 
-    A removed target without a marked key is skipped too. Reports find removed targets only by
-    markers, so they would not show spending that is attributed to it.
+    A removed target without a marked key is skipped too, as in `collect_current_usage`, which must
+    work without permission to list the ledgers. Both then attribute a key to the same target.
     """
     return {
         snapshot.target.name: snapshot.ledger
@@ -265,7 +265,8 @@ def collect_current_usage(
     unmanaged keys.
 
     Args:
-        targets: the configured targets. Others are found by the markers in their keys' names.
+        targets: the configured targets. Others are found by the markers in their keys' names, or by
+            their spending in this month.
         keys: the account's keys, by hash.
         listed_at: when the keys were listed.
         threads: how many ledgers to read concurrently.
@@ -302,10 +303,18 @@ def collect_current_usage(
     with ThreadPoolExecutor(threads) as pool:
         list(pool.map(read_ledger, names))
     usage = _advance_usage_with_listing(previous, ledgers, account).with_unobserved_keys(ledgers)
-    spent = {name: usage.get_target_spending(name) for name in (*ledgers, UNMANAGED_KEYS_TARGET)}
+    # A removed target may have no marked key left, but its spending is in no other total.
+    spenders = (name for name in filter(is_requested, usage.targets) if name not in missing)
+    reported = (*ledgers, *(name for name in spenders if _has_spent_this_month(usage, name)))
+    spent = {name: usage.get_target_spending(name) for name in (*reported, UNMANAGED_KEYS_TARGET)}
     return replace(
         usage, targets=spent, allowances=_compute_allowances(snapshots, account)
     ), missing
+
+
+def _has_spent_this_month(usage: UsageSnapshot, target: str) -> bool:
+    spending = usage.get_target_spending(target)
+    return bool(spending.credits.monthly or spending.byok.monthly)
 
 
 def _is_from_same_day(known: UsageSnapshot, current: UsageSnapshot) -> bool:
