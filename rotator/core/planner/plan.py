@@ -57,7 +57,7 @@ from datetime import datetime, timedelta
 
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import ClaimKind
+from rotator.core.ledger.model import ClaimKind, RetiringKey
 from rotator.core.model.actions import (
     FenceSecret,
     Finding,
@@ -508,9 +508,8 @@ def _plan_auto_rollback(snapshot: Snapshot) -> Plan | None:
     ]
     if not displaced or not snapshot.may_read_values or snapshot.ledger.failure is not None:
         return None  # the failure may be this rollback's, so rotate instead of repeating it
-    rollback = plan_rollback(
-        snapshot, RollbackSelection(max(displaced, key=lambda entry: entry.since).hash)
-    )
+    latest = max(displaced, key=RetiringKey.get_serving_order)
+    rollback = plan_rollback(snapshot, RollbackSelection(latest.hash))
     is_disabled = isinstance(rollback.action, RollBackKey) and rollback.action.enable
     return rollback if (rollback.action or rollback.needs) and not is_disabled else None
 

@@ -454,6 +454,16 @@ def test_a_compromised_key_that_is_put_back_is_replaced_immediately_and_not_enab
     assert isinstance(result.action, RotateKey)
 
 
+def test_of_two_displaced_keys_whose_grace_periods_restarted_together_the_later_is_chosen() -> None:
+    earlier = retiring(B, why=Reason.PUT_ASIDE)
+    later = retiring(C, why=Reason.PUT_ASIDE, minted_at=NOW - 20 * DAY)
+    observed = snapshot(
+        ledger(served=served(compromised=True), retiring=(earlier, later)),
+        lookups=key_lookups(issued(A)),
+    )
+    assert plan(observed).needs == (NeedKeyLookup(C),)
+
+
 def test_a_compromised_key_put_back_waits_for_the_release_of_a_hold_and_is_reported() -> None:
     stored_ledger = ledger(served=served(compromised=True, disable_claimed=True), hold=HELD)
     observed = snapshot(
