@@ -127,7 +127,10 @@ def _require_target_name(config: Config, name: str) -> None:
             f"cannot remove {name}, because it is a path and not a target's name: {advice}"
         )
     if "/" in name:
-        raise InvalidRequestError(f"{name} is a customer: run `rotator customer remove {name}`")
+        raise InvalidRequestError(
+            f"cannot remove {name}, because it names a customer: to revoke the customer's keys, run "
+            f"`rotator customer end {name}`"
+        )
 
 
 def _make_plan(loaded: Config, name: str, caller: Caller, *, revoke: bool) -> RemovePlan:

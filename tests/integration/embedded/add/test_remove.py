@@ -145,7 +145,7 @@ def test_a_hook_that_names_other_targets_too_only_loses_the_name(user):
     ("arguments", "advice"),
     [
         (["biling", "--yes"], "billing"),
-        (["team/ann", "--yes"], "rotator customer remove"),
+        (["team/ann", "--yes"], "rotator customer end team/ann"),
         (["../billing/.env", "--yes"], "run `rotator remove billing`"),
         ([".env", "--yes"], "run `rotator remove billing`"),
         (["../billing/", "--yes"], "is a path"),
