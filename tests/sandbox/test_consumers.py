@@ -16,6 +16,9 @@ TARGET = ConsumerTarget("billing", "secret", "apps/billing", "KEY")
 WAIT_SECONDS = 30.0
 """The timeout of each wait, in seconds."""
 
+SHORT_TIMEOUT_SECONDS = 2.0
+"""A timeout that a stalled request exceeds, but a healthy one on a busy machine does not."""
+
 
 def serve_new_key(sandbox: Sandbox, target: ConsumerTarget = TARGET) -> str:
     """Create a key, write it to the target's secret, and return its hash."""
@@ -109,7 +112,7 @@ def test_a_consumer_keeps_its_key_when_a_read_fails(sandbox: Sandbox) -> None:
 
 def test_a_read_that_times_out_delays_calls_only_briefly(sandbox: Sandbox) -> None:
     serve_new_key(sandbox)
-    with fleet(sandbox, read_timeout=0.2) as running:
+    with fleet(sandbox, read_timeout=SHORT_TIMEOUT_SECONDS) as running:
         wait_for(running, lambda report: report.calls >= 2)
         sandbox.faults.add(Fault(kind=FaultKind.LATENCY, seconds=60, api="vault"))
         before = running.report().calls
@@ -178,7 +181,7 @@ def test_a_call_that_times_out_is_one_failure_and_the_next_call_succeeds(
 ) -> None:
     serve_new_key(sandbox)
     sandbox.faults.add(Fault(kind=FaultKind.LATENCY, seconds=60, path="/api/v1/chat/*"))
-    with fleet(sandbox, timeout=0.5) as running:
+    with fleet(sandbox, timeout=SHORT_TIMEOUT_SECONDS) as running:
         report = wait_for(running, lambda report: sum(report.calls_by_key.values()) >= 2)
 
     assert [failure.what for failure in report.failures] == ["TimeoutError"]

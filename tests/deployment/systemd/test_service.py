@@ -109,7 +109,9 @@ def test_a_reload_applies_a_valid_file_and_keeps_the_old_configuration_otherwise
     eventually(
         lambda: "the last configuration reload failed" in host.status_line(), "the status says so"
     )
-    assert "keeping the previous configuration" in host.machine.journal()
+    eventually(
+        lambda: "keeping the previous configuration" in host.machine.journal(), "it is logged"
+    )
     host.machine.write("/etc/rotator/config.toml", good.replace("rotator/prod", "rotator/other"))
     host.machine.systemctl("reload", "rotator.service")
     eventually(
@@ -196,7 +198,7 @@ def test_a_frozen_process_is_restarted_by_the_watchdog(host: SystemdHost) -> Non
     pid = host.main_pid()
     host.machine.run("kill", "-STOP", str(pid))
     eventually(lambda: host.main_pid() not in (0, pid), "it is restarted", 90)
-    assert "Watchdog timeout" in host.machine.journal()
+    eventually(lambda: "Watchdog timeout" in host.machine.journal(), "systemd logs the cause")
     assert restarts(host) >= 1
 
 

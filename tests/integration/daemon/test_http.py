@@ -118,8 +118,10 @@ def test_spending_appears_on_the_page_in_the_metrics_and_as_a_warning(stand: Sta
     metric = 'rotator_target_limit_share{target="billing-api"} 0.775'
     eventually(lambda: metric in http_get(port, "/metrics")[1], "a listing has shown it")
     assert "$15.50 of $20 this month" in http_get(port, "/")[1]
-    eventually(lambda: "target.spending" in stand.audit.read_text(), "people hear of it")
-    (spending_event,) = [event for event in stand.events() if event["event"] == "target.spending"]
+    (spending_event,) = eventually(
+        lambda: [event for event in stand.events() if event["event"] == "target.spending"],
+        "people hear of it",
+    )
     assert (spending_event["share"], spending_event["spent"], spending_event["limit"]) == (
         75,
         15.5,

@@ -15,7 +15,7 @@ import pytest
 from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
-from tests.support.stand import CALM, Stand, eventually
+from tests.support.stand import CALM, PATIENT, Stand, eventually
 
 MINTING = Fault(
     kind=FaultKind.LATENCY, api="openrouter", method="POST", path="/api/v1/keys", seconds=600
@@ -105,6 +105,7 @@ def test_sighup_and_sigusr1_do_not_kill_the_process_during_startup_or_shutdown(
 
 
 def test_sigterm_in_the_middle_of_a_rotation_finishes_it(stand: Stand) -> None:
+    stand.write(**PATIENT)
     fault = stand.sandbox.faults.add(MINTING)
     process = stand.start("run")
     eventually(lambda: stand.sandbox.faults.hits(fault), "a create is under way")
@@ -122,7 +123,7 @@ def test_sigterm_in_the_middle_of_a_rotation_finishes_it(stand: Stand) -> None:
 
 
 def test_a_shutdown_that_times_out_exits_with_an_error(stand: Stand) -> None:
-    stand.write(policy=CALM, shutdown_grace="300ms", timeout="30s", claim_timeout="2m")
+    stand.write(policy=CALM, shutdown_grace="300ms", **PATIENT)
     fault = stand.sandbox.faults.add(MINTING)
     process = stand.start("run")
     eventually(lambda: stand.sandbox.faults.hits(fault), "a create is under way")
@@ -177,9 +178,10 @@ def test_a_stalled_log_reader_blocks_neither_work_nor_shutdown(
     stand: Stand,
 ) -> None:
     stand.write(policy=CALM, daemon='resync = "100ms"')
-    process = stand.start("--log-level", "debug", "run")
+    # A pipe cannot shrink below what it already holds, so this precedes the first log line.
+    shrink = f"import fcntl; fcntl.fcntl(2, fcntl.F_SETPIPE_SZ, {ATOMIC_WRITE_BYTES})"
+    process = stand.start("--log-level", "debug", "run", prelude=shrink)
     assert process.stderr is not None
-    fcntl.fcntl(process.stderr, fcntl.F_SETPIPE_SZ, ATOMIC_WRITE_BYTES)
 
     def resyncs() -> int:
         return sum(1 for event in stand.events() if event["event"] == "resync")
@@ -194,7 +196,7 @@ def test_a_stalled_log_reader_blocks_neither_work_nor_shutdown(
 
 
 def test_a_second_stop_signal_exits_immediately(stand: Stand) -> None:
-    stand.write(policy=CALM, timeout="30s", claim_timeout="2m")
+    stand.write(policy=CALM, **PATIENT)
     fault = stand.sandbox.faults.add(MINTING)
     process = stand.start("run")
     eventually(lambda: stand.sandbox.faults.hits(fault), "a create is under way")
