@@ -13,7 +13,15 @@ import pytest
 
 from tests.support.paths import ROOT
 
-COMMITS = {1: "8ada692", 2: "9771bf2", 3: "7d0359d", 4: "86ce948", 5: "6237e46e", 6: "3a975551"}
+COMMITS = {
+    1: "8ada692",
+    2: "9771bf2",
+    3: "7d0359d",
+    4: "86ce948",
+    5: "6237e46e",
+    6: "3a975551",
+    7: "129505c1",
+}
 """The last commit of each release."""
 
 PREVIOUS = max(COMMITS)
