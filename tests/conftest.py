@@ -19,6 +19,7 @@ from rotator.sandbox.server import Sandbox
 from tests.compatibility.history import unpack
 from tests.support import tiers
 from tests.support.clock import FIXED_DATE, shift_system_clock
+from tests.support.documents import assert_documents_declared
 from tests.support.embedded import EmbeddedStand
 from tests.support.expiring_keys import AdvanceClock
 from tests.support.notifications import Receiver
@@ -185,6 +186,7 @@ def stand(
             monkeypatch.setenv(name, value)
         yield stand
         stand.close()
+        assert_documents_declared(stand)
 
 
 @pytest.fixture
@@ -199,6 +201,7 @@ def embedded(
             monkeypatch.setenv(name, value)
         yield stand
         stand.close()
+        assert_documents_declared(stand)
 
 
 @pytest.fixture

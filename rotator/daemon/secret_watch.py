@@ -4,20 +4,15 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterable
+from datetime import datetime
 
-from rotator.core.customers.group import Group
-from rotator.core.keys import installation
-from rotator.daemon import alert_dispatcher
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
 from rotator.engine.context import Context
-from rotator.engine.customers import store
 from rotator.engine.observation.known_files import have_files_changed
 from rotator.engine.observation.secret_watch import SecretChangeDetector
-from rotator.engine.storage import usage_reports
-from rotator.engine.storage.documents import refresh_expiring_documents
+from rotator.engine.storage.catalog import refresh_stored_documents
 from rotator.engine.storage.incidents import read_incidents
 from rotator.engine.storage.ledger_changes import is_snapshot_outdated, read_ledger_changes
 from rotator.errors import ServiceError
@@ -27,22 +22,8 @@ _log = logging.getLogger(__name__)
 MAX_VAULT_REQUESTS_PER_SECOND = 5
 """Rate at which secrets are polled, so that many targets do not overload Vault."""
 
-
-def refresh_shared_documents(context: Context, groups: Iterable[Group]) -> None:
-    """Rewrite installation-wide documents before Vault's `delete_version_after` deletes them.
-
-    These are the installation document, the spending reports, the sent alerts and the rosters.
-    """
-    roster_names = (
-        store.roster_document_name(group, path) for group in groups for path in group.members
-    )
-    other_names = (
-        *usage_reports.iter_spend_document_names(context.clock.now()),
-        alert_dispatcher.SENT_ALERTS_DOCUMENT,
-    )
-    refresh_expiring_documents(
-        context, (installation.INSTALLATION_DOCUMENT, *other_names, *roster_names)
-    )
+_REFRESHES_PER_LIFETIME = 16
+"""A document is due in the last quarter of its lifetime, so it gets about four attempts."""
 
 
 class SecretWatchJob(BackgroundJob):
@@ -57,6 +38,14 @@ class SecretWatchJob(BackgroundJob):
         self._state = state
         self._reconciler = reconciler
         self._watch = SecretChangeDetector()
+        self._refresh_at: datetime | None = None
+
+    def _refresh_documents(self, context: Context) -> None:
+        """Keep the documents from expiring, without reading all of them at every poll."""
+        now = context.clock.now()
+        if self._refresh_at is None or now >= self._refresh_at:
+            lifetime = refresh_stored_documents(context, self._state.config.groups)
+            self._refresh_at = now + lifetime / _REFRESHES_PER_LIFETIME if lifetime else None
 
     def _queue_changed_files(self, context: Context) -> None:
         """Queue the targets whose known files have other keys than at their last reconcile."""
@@ -99,7 +88,7 @@ class SecretWatchJob(BackgroundJob):
         """Poll secrets for at most one `daemon.watch` interval, and queue the changed targets.
 
         The secret that was polled longest ago comes first, so the next run continues where this one
-        stopped. Each run also refreshes the shared documents, and checks for changed ledgers
+        stopped. Each run also refreshes the stored documents, and checks for changed ledgers
         and files.
 
         Nothing is done during a Vault outage or a shutdown. A secret that cannot be read, or whose
@@ -108,7 +97,7 @@ class SecretWatchJob(BackgroundJob):
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
             return
-        refresh_shared_documents(context, state.config.groups)
+        self._refresh_documents(context)
         self._queue_changed_files(context)
         self._queue_restored_files(context)
         self._queue_changed_ledgers(context)

@@ -1,22 +1,18 @@
-"""Reads and writes the documents beside the ledgers, and keeps Vault from expiring them."""
+"""Reads and writes the documents beside the ledgers. `catalog.py` declares their names."""
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Generic, TypeVar
 
-from rotator.core.planner.kv_refresh import compute_refresh_time
-from rotator.engine.context import Context, log
+from rotator.engine.context import Context
 from rotator.engine.storage.audit import run_audited
 from rotator.errors import (
     STORE,
-    AuditUnavailableError,
     CheckAndSetConflictError,
-    ServiceError,
     TransientError,
 )
 from rotator.ports import LedgerStore, WrittenVersion
@@ -85,30 +81,3 @@ def write_document(
     with suppress(CheckAndSetConflictError):
         return run_audited(context, intent, lambda: context.ledgers.write(name, document, version))
     return None
-
-
-def refresh_expiring_documents(context: Context, names: Iterable[str]) -> None:
-    """Rewrite, unchanged, the documents that Vault's `delete_version_after` would soon delete.
-
-    If the first existing document does not expire, the others are assumed not to either, so this
-    usually costs one read. Errors are logged, and the next call tries again.
-    """
-    pending = deque(names)
-    try:
-        while pending:
-            record = context.ledgers.read(name := pending.popleft())
-            refresh_at = compute_refresh_time(record.created_time, record.deletion_time)
-            if record.document is None:
-                continue
-            if refresh_at is None:
-                return
-            # A chunked document's other parts expire too.
-            if "." not in name:
-                parts = record.document.get("parts") or ()
-                pending.extendleft(f"{name}.{number}" for number in range(2, len(parts) + 2))
-            if refresh_at <= record.vault_time:
-                write_document(context, name, record.document, record.version, "again")
-    except (ServiceError, AuditUnavailableError) as error:
-        log.warning(
-            "failed to refresh documents that `delete_version_after` will delete: %s", error
-        )

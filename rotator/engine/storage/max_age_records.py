@@ -18,7 +18,7 @@ from rotator.core.ledger.model import ServedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
-from rotator.engine.storage.documents import StoredDocument, refresh_expiring_documents
+from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
 from rotator.errors import AuditUnavailableError, ServiceError
 
@@ -44,15 +44,13 @@ def observe_max_age_record(context: Context, snapshot: Snapshot) -> Snapshot:
 
 
 def record_age_noticed(context: Context, snapshot: Snapshot) -> None:
-    """Create the served key's record if it needs one, or keep it from expiring. Errors are logged."""
+    """Create the served key's record if it needs one. Errors are logged."""
     target = snapshot.target
     schedule = _identify_schedule(target, snapshot.served)
     if schedule is None:
         return
     if snapshot.age_noticed_at is None:
         _write_record(context, target, schedule, postponed=False)
-    elif snapshot.observed_ledger.deletion_time is not None:
-        refresh_expiring_documents(context, [_locate(target).name])
 
 
 def postpone_max_age(context: Context, target: Target, served: ServedKey) -> None:
@@ -91,8 +89,12 @@ def _identify_schedule(target: Target, served: ServedKey | None) -> str | None:
     return f"{served.hash[:12]} {int(served.due_from.timestamp())}"
 
 
+def digest_target_name(target: Target) -> str:
+    """Return what stands for a target in its record's name, which cannot contain a slash."""
+    return hashlib.sha256(target.name.encode()).hexdigest()[:16]
+
+
 def _locate(target: Target) -> StoredDocument[Mapping[str, Any]]:
     """Return a document among the spending reports, because existing Vault policies allow that."""
-    digest = hashlib.sha256(target.name.encode()).hexdigest()
-    name = spend_document_name(f"max-age-{digest[:16]}")
+    name = spend_document_name(f"max-age-{digest_target_name(target)}")
     return StoredDocument(name, "max-age", lambda document: document or {}, dict, max_attempts=3)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from rotator.core.spending.usage import PeriodLength, PeriodUsage, UsageSnapshot, format_period_name
@@ -25,14 +24,13 @@ def spend_document_name(period: str) -> str:
     return f"spend/{period}"
 
 
-def iter_spend_document_names(now: datetime) -> Iterator[str]:
-    """Yield the names of the current spending documents, and of the last year's reports."""
-    yield from map(spend_document_name, (CURRENT_REPORT_NAME, KEY_USAGE_NAME))
+def list_recent_periods(now: datetime) -> list[str]:
+    """Return the names of the last year's weeks and months."""
     days = (now - timedelta(days=days_ago) for days_ago in range(0, 371, 7))
     periods = dict.fromkeys(
         format_period_name(length, day) for day in days for length in PERIOD_LENGTHS
     )
-    yield from map(spend_document_name, periods)
+    return list(periods)
 
 
 def read_period_usage(ledgers: LedgerStore, name: str) -> PeriodUsage | None:

@@ -14,11 +14,11 @@ from rotator.daemon.notifications import (
     notify_run_result,
 )
 from rotator.daemon.once import run_once
-from rotator.daemon.secret_watch import refresh_shared_documents
 from rotator.engine.context import Context
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.spend_monitor import collect_key_alerts, poll_credit, poll_spend_anomalies
+from rotator.engine.storage.catalog import refresh_stored_documents
 from rotator.engine.storage.liveness import write_liveness
 from rotator.errors import (
     AuditUnavailableError,
@@ -174,7 +174,7 @@ def _reconcile_and_notify(
             store_title=config.backend.kind.title,
             key_alerts=key_alerts,
         )
-    refresh_shared_documents(context, config.groups)
+    refresh_stored_documents(context, config.groups)
     write_liveness(
         context, rules_digest=config.rules, is_daemon=False, is_unattended=not caller.has_terminal
     )

@@ -187,9 +187,7 @@ def test_the_daemon_reports_unmanaged_keys_from_resyncs_and_listings(stand: Stan
 @pytest.mark.usefixtures("sent")
 def test_a_postponement_outlasts_delete_version_after(stand: Stand) -> None:
     value = serve_old_key(stand)
-    digest = hashlib.sha256(b"billing-api").hexdigest()[:16]
-    for name in ("targets/billing-api", f"spend/max-age-{digest}"):
-        stand.sandbox.vault.delete_version_after[f"rotator/{name}"] = timedelta(days=10)
+    stand.sandbox.vault.delete_version_after[""] = timedelta(days=10)
     stand.call("adopt", "billing-api")
     run(stand, days=8)
     run(stand, days=8)

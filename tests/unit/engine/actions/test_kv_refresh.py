@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT, Installation
 from rotator.engine.installation import read_installation
-from rotator.engine.storage.documents import refresh_expiring_documents
+from rotator.engine.storage.catalog import refresh_stored_documents
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, EngineHarness, target
 
@@ -58,5 +58,5 @@ def test_the_installation_outlives_every_version() -> None:
     )
     for _ in range(20):
         harness.clock.advance(timedelta(minutes=1))
-        refresh_expiring_documents(harness.context, [INSTALLATION_DOCUMENT])
+        refresh_stored_documents(harness.context, ())
     assert read_installation(harness.context.ledgers) == Installation(INSTALLATION)
