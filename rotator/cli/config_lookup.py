@@ -115,6 +115,15 @@ def locate_user_config(environ: Mapping[str, str]) -> Path | None:
     return None if folder is None else folder / "rotator" / "config.toml"
 
 
+def locate_store(environ: Mapping[str, str]) -> Path | None:
+    """Return the user's store. A relative variable is ignored, as the XDG specification says."""
+    folders = (
+        Path(environ.get("XDG_DATA_HOME", "")),
+        Path(environ.get("HOME", ""), ".local", "share"),
+    )
+    return next((folder / "rotator" for folder in folders if folder.is_absolute()), None)
+
+
 def _require_private(path: Path) -> Path:
     """Return a path with links resolved, if only this user and root can change what is there.
 

@@ -31,7 +31,7 @@ instance = {instance}    # part of the name of every key that rotator creates
 
 [openrouter]
 {base_url}management_key = {management_key}
-warn_unmanaged_keys = true    # also notify about the spending of keys that no target manages
+warn_unmanaged_keys = true    # also monitor the spending of keys that no target manages
 {network}
 {store}
 
@@ -54,6 +54,12 @@ state = {state}    # where rotator stores its state"""
 _STORE_TEMPLATE = """\
 [store]
 path = {path}    # the keys, and rotator's state"""
+
+PAGE_ADDRESS = "127.0.0.1:9464"
+
+_HTTP_TABLE = f"""\
+[http]
+listen = "{PAGE_ADDRESS}"    # the status page and the metrics, for this machine only"""
 
 _COMMENT_WIDTH = 100
 _INLINE_CODE_PATTERN = re.compile(r"`[^`]*`")
@@ -95,6 +101,7 @@ class InitialConfig:
         ca_cert: the value for `openrouter.ca_cert`, or None.
         notes: remarks for the operator, which are written as comments.
         command: the command that writes the file.
+        serves_page: whether the daemon serves the status page at `PAGE_ADDRESS`.
     """
 
     instance: str
@@ -107,6 +114,7 @@ class InitialConfig:
     ca_cert: Path | None = None
     notes: tuple[str, ...] = ()
     command: str = "init"
+    serves_page: bool = False
 
 
 def render_config(config: InitialConfig) -> str:
@@ -129,7 +137,8 @@ def render_config(config: InitialConfig) -> str:
     notes = [line for note in config.notes for line in _render_comment(note)]
     tables = (render_target(target) for target in config.targets)
     note_section = ["\n".join(["# What `rotator init` found:", *notes])] if notes else []
-    return "\n\n".join([header.rstrip("\n"), *note_section, *tables]) + "\n"
+    http = [_HTTP_TABLE] if config.serves_page else []
+    return "\n\n".join([header.rstrip("\n"), *http, *note_section, *tables]) + "\n"
 
 
 def render_target(target: ProposedTarget, files: Sequence[str] = ()) -> str:

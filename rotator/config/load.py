@@ -412,7 +412,7 @@ class _ConfigBuilder:
         only_monitors = (
             self._openrouter is not None
             and self._openrouter.warn_unmanaged_keys
-            and self._notify is not None
+            and (self._notify is not None or "http" in self._document)
         )
         if not self._targets and not self._groups and not only_monitors:
             message = "there is no [[target]] and no [[group]], so there is nothing to rotate"

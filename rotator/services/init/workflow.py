@@ -110,7 +110,7 @@ def create_configuration(
     """
     with closing(open_vault(access)) as vault:
         result = _inspect_vault(vault, request, keys, console, prompts)
-    vault_settings = _build_vault_settings(access, result.state)
+    vault_settings = build_vault_settings(access, result.state)
     initial = access.build_initial_config(request.file, vault_settings, result.state.instance)
     initial = access.save_credentials(initial, console.report)
     text = render_config(replace(initial, targets=result.targets, notes=result.notes))
@@ -259,7 +259,8 @@ def _report_unwritable_secrets(
         )
 
 
-def _build_vault_settings(access: InitAccess, state: StateLocation) -> InitialVault:
+def build_vault_settings(access: InitAccess, state: StateLocation) -> InitialVault:
+    """Return the ``[vault]`` table with which rotator connects as the operator does."""
     return InitialVault(
         address=access.vault.address,
         token=access.token_source,

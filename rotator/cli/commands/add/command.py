@@ -42,7 +42,12 @@ from rotator.cli.common.standalone import (
     exit_on_service_error,
     set_default,
 )
-from rotator.cli.config_lookup import UserConfigError, choose_user_config, find_default_config
+from rotator.cli.config_lookup import (
+    UserConfigError,
+    choose_user_config,
+    find_default_config,
+    locate_store,
+)
 from rotator.cli.output import echo, escape_controls, warn
 from rotator.config.parsers import parse_name
 from rotator.config.schema import parse_dollars
@@ -398,15 +403,6 @@ def locate_config(
                 "that configuration, or set XDG_DATA_HOME to another directory for a second store"
             )
     return path.absolute()
-
-
-def locate_store(environ: Mapping[str, str]) -> Path | None:
-    """Return the user's store. A relative variable is ignored, as the XDG specification says."""
-    folders = (
-        Path(environ.get("XDG_DATA_HOME", "")),
-        Path(environ.get("HOME", ""), ".local", "share"),
-    )
-    return next((folder / "rotator" for folder in folders if folder.is_absolute()), None)
 
 
 def to_absolute_path(path: str, environ: Mapping[str, str]) -> Path:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from rotator.cli.commands.init.console import TerminalConsole, TerminalPrompts
 from rotator.cli.commands.init.summary import (
     print_import_next_steps,
     print_import_summary,
+    print_monitoring_next_steps,
     print_next_steps,
     print_summary,
     quote_add_commands,
@@ -30,12 +31,17 @@ from rotator.cli.common.standalone import (
     exit_on_service_error,
     set_default,
 )
-from rotator.cli.config_lookup import find_default_config
+from rotator.cli.config_lookup import find_default_config, locate_store
 from rotator.cli.output import echo, warn
-from rotator.core.formatting import format_names
+from rotator.core.formatting import capitalize_first, format_names, pluralize
 from rotator.errors import ServiceError
 from rotator.services.common.standalone import NetworkOptions
-from rotator.services.init.access import fetch_account_keys, has_vault_address, resolve_access
+from rotator.services.init.access import (
+    InitAccess,
+    fetch_account_keys,
+    has_vault_address,
+    resolve_access,
+)
 from rotator.services.init.embedded import (
     ImportRequest,
     OnlySkippedKeysError,
@@ -43,9 +49,14 @@ from rotator.services.init.embedded import (
     validate_store_path,
 )
 from rotator.services.init.env_files import read_env_files
+from rotator.services.init.monitor import (
+    EXISTING_INSTALLATION_ADVICE,
+    configure_embedded_monitoring,
+    configure_vault_monitoring,
+)
 from rotator.services.init.search import SearchIncompleteError
 from rotator.services.init.workflow import InitRequest, create_configuration
-from rotator.services.setup.access import resolve_openrouter_access
+from rotator.services.setup.access import OpenRouterAccess, resolve_openrouter_access
 from rotator.services.setup.files import ConfigWriteError, validate_config_path
 from rotator.services.setup.store import find_configured_store, is_same_store
 
@@ -56,6 +67,9 @@ from rotator.services.setup.store import find_configured_store, is_same_store
     "--store",
     metavar="DIR",
     help="Use the embedded store in this directory instead of Vault. Each PATH is then a .env file.",
+)
+@click.option(
+    "--monitor", is_flag=True, help="Only monitor the account's spending, and rotate no key."
 )
 @click.option(
     "--from", "start", metavar="PATH", help="Resume an interrupted search at this secret."
@@ -71,6 +85,7 @@ def init(
     *,
     paths: tuple[str, ...],
     store: str | None,
+    monitor: bool,
     start: str | None,
     base_url: str,
     network: NetworkOptions,
@@ -94,9 +109,13 @@ def init(
     command, such as VAULT_ADDR and VAULT_TOKEN. It changes nothing in Vault, but reads every secret
     that it searches, so expect these reads in Vault's audit log.
 
+    With --monitor, the configuration has no target, and `rotator run` shows the account on a status
+    page. The state is in Vault if VAULT_ADDR is set, and otherwise in ~/.local/share/rotator or DIR.
+
     \b
     Examples:
       rotator init
+      rotator init --monitor
       rotator init --store ~/.local/share/rotator .env ../worker/.env
       rotator init secret/apps
       rotator --config ./config.toml init --yes secret/apps/billing
@@ -105,6 +124,8 @@ def init(
     file = (
         Path("config.toml") if source is ParameterSource.DEFAULT else session.config_path
     ).absolute()
+    if monitor:
+        _validate_monitoring(file, has_search=bool(paths) or start is not None)
     # Fail before any prompt, and before a search that may take minutes.
     validate_config_path(file, _suggest_extending(file, paths))
     run = _InitRun(
@@ -116,22 +137,15 @@ def init(
         is_named=source is ParameterSource.COMMANDLINE,
     )
     # Paths that are not files are paths in Vault, so the operator has chosen already.
-    may_offer_store = store is None and start is None and all(map(os.path.isfile, paths))
-    if may_offer_store and not has_vault_address(os.environ):
-        if run.prompts is not None:
-            store = run.prompts.offer_embedded_store()
-            if store is not None and not paths:
-                paths = run.prompts.ask_env_files()
-        elif paths:
-            raise click.UsageError(
-                f"to import keys from {format_names(paths)}, add --store DIR, such as "
-                "`--store ~/.local/share/rotator`. rotator keeps the keys and its state in DIR. "
-                "To search Vault instead, set VAULT_ADDR and VAULT_TOKEN"
-            )
+    may_choose_store = store is None and start is None and all(map(os.path.isfile, paths))
+    if may_choose_store and not has_vault_address(os.environ):
+        store, paths = (_locate_default_store(), ()) if monitor else _offer_store(run, paths)
     if store is not None and start is not None:
         raise click.UsageError("--from resumes a search of Vault, and cannot be used with --store")
     session.set_up_standalone_logs()
     try:
+        if monitor:
+            return _init_monitoring(run, store)
         if store is not None:
             return _init_embedded_store(run, store, paths)
         return _init_vault(run, InitRequest(file, paths, resume_from=start, accept_defaults=yes))
@@ -164,6 +178,56 @@ class _InitRun:
         url = ("--base-url", self.base_url) if self.base_url != DEFAULT_BASE_URL else ()
         return (*url, *format_network_options(self.network))
 
+    def resolve_openrouter_access(self) -> OpenRouterAccess:
+        """Return the access to OpenRouter, from the environment or from a prompt."""
+        return resolve_openrouter_access(
+            os.environ,
+            base_url=self.base_url,
+            key_variable=MANAGEMENT_KEY_ENV_VAR,
+            ask_key=self.prompts.ask_management_key if self.prompts else None,
+            network=self.network,
+        )
+
+    def resolve_vault_access(self) -> InitAccess:
+        """Return the access to Vault and OpenRouter, from the environment or from prompts."""
+        return resolve_access(
+            os.environ,
+            base_url=self.base_url,
+            key_variable=MANAGEMENT_KEY_ENV_VAR,
+            prompts=self.prompts,
+            warn=warn,
+            network=self.network,
+        )
+
+
+def _offer_store(run: _InitRun, files: tuple[str, ...]) -> tuple[str | None, tuple[str, ...]]:
+    """Return the embedded store that the operator chooses, or None, and the files to import."""
+    if run.prompts is not None:
+        store = run.prompts.offer_embedded_store()
+        return store, run.prompts.ask_env_files() if store is not None and not files else files
+    if files:
+        raise click.UsageError(
+            f"to import keys from {format_names(files)}, add --store DIR, such as "
+            "`--store ~/.local/share/rotator`. rotator keeps the keys and its state in DIR. "
+            "To search Vault instead, set VAULT_ADDR and VAULT_TOKEN"
+        )
+    return None, ()
+
+
+def _locate_default_store() -> str:
+    if (store := locate_store(os.environ)) is None:
+        raise click.UsageError("HOME is not set: choose a directory for the state with --store DIR")
+    return str(store)
+
+
+def _resolve_store(directory: str) -> Path:
+    """Return the absolute path for ``--store``, if the store can be used or created there."""
+    if not directory:
+        raise click.UsageError("--store is empty: check for an unset variable in your script")
+    store = _to_absolute_path(directory)
+    validate_store_path(store)
+    return store
+
 
 def _suggest_extending(config: Path, paths: Sequence[str]) -> str | None:
     """Return the commands that add files to a configuration, or None if they cannot extend it."""
@@ -178,17 +242,18 @@ def _name_unless_found(config: Path) -> Path | None:
     return None if os.path.realpath(found) == os.path.realpath(config) else config
 
 
-def _refuse_second_configuration(store: Path, files: Sequence[Path]) -> None:
+def _refuse_second_configuration(store: Path, advise: Callable[[Path], str]) -> None:
     """Raise a usage error if ``ROTATOR_CONFIG`` or the default configuration names the store.
 
     A schedule runs only one configuration, so the targets of a second one would not be rotated.
+    `advise` returns what to do with the existing configuration instead.
     """
     default = find_default_config(os.environ)
     for config in (Path(os.environ.get("ROTATOR_CONFIG", default)).absolute(), default):
         if is_same_store(find_configured_store(config), store):
             raise click.UsageError(
-                f"{config} already configures the store {store}, so nothing was written. To add "
-                f"keys to that configuration, run {quote_add_commands(files, _name_unless_found(config))}"
+                f"{config} already configures the store {store}, so nothing was written. "
+                f"{capitalize_first(advise(config))}"
             )
 
 
@@ -198,20 +263,16 @@ def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) 
     Imports the keys in the ``.env`` files into the store in `directory`, writes the configuration,
     and tries to make it the user's default unless ``ROTATOR_CONFIG`` names it.
     """
-    if not directory:
-        raise click.UsageError("--store is empty: check for an unset variable in your script")
-    store = _to_absolute_path(directory)
-    validate_store_path(store)
+    store = _resolve_store(directory)
     sources = [*map(_to_absolute_path, files)]
-    _refuse_second_configuration(store, sources)
-    request = ImportRequest(run.file, store, read_env_files(sources))
-    access = resolve_openrouter_access(
-        os.environ,
-        base_url=run.base_url,
-        key_variable=MANAGEMENT_KEY_ENV_VAR,
-        ask_key=run.prompts.ask_management_key if run.prompts else None,
-        network=run.network,
+    _refuse_second_configuration(
+        store,
+        lambda config: (
+            f"to add keys to that configuration, run {quote_add_commands(sources, _name_unless_found(config))}"
+        ),
     )
+    request = ImportRequest(run.file, store, read_env_files(sources))
+    access = run.resolve_openrouter_access()
     with exit_on_service_error():
         keys = fetch_account_keys(access, warn)
     console = TerminalConsole(run.file, run.connection_options)
@@ -236,14 +297,7 @@ def _init_vault(run: _InitRun, request: InitRequest) -> int:
     ``ROTATOR_CONFIG`` names the file. A search that ends early is a failure, even if a partial
     configuration was written.
     """
-    access = resolve_access(
-        os.environ,
-        base_url=run.base_url,
-        key_variable=MANAGEMENT_KEY_ENV_VAR,
-        prompts=run.prompts,
-        warn=warn,
-        network=run.network,
-    )
+    access = run.resolve_vault_access()
     with exit_on_service_error():
         keys = fetch_account_keys(access, warn)
     console = TerminalConsole(run.file, run.connection_options)
@@ -253,10 +307,7 @@ def _init_vault(run: _InitRun, request: InitRequest) -> int:
         warn(str(error))
         return exit_codes.FAILURE
     except ServiceError as error:
-        if not error.advice:
-            return report_error(error)
-        warn(access.reword_error(str(error)))
-        return exit_codes.FAILURE
+        return _report_vault_error(error, access)
     print_summary(run.file, result)
     # A resumed search writes only a part of the configuration, which must not become the default.
     is_found = run.is_exported or (request.resume_from is None and set_default(run.file))
@@ -264,6 +315,52 @@ def _init_vault(run: _InitRun, request: InitRequest) -> int:
     if result.resume_hint is not None:
         warn(result.resume_hint)
         return exit_codes.FAILURE
+    return exit_codes.DONE
+
+
+def _report_vault_error(error: ServiceError, access: InitAccess) -> int:
+    """Print an error with the names of variables instead of settings, and return the exit code."""
+    if not error.advice:
+        return report_error(error)
+    warn(access.reword_error(str(error)))
+    return exit_codes.FAILURE
+
+
+def _validate_monitoring(file: Path, *, has_search: bool) -> None:
+    if has_search:
+        raise click.UsageError("--monitor searches for no keys: omit PATH and --from")
+    if os.path.lexists(file):
+        raise click.UsageError(
+            f"{file} already exists, and was not changed: {EXISTING_INSTALLATION_ADVICE}. For a "
+            "new configuration, choose another file with --config"
+        )
+
+
+def _init_monitoring(run: _InitRun, directory: str | None) -> int:
+    """Run ``init --monitor`` with the embedded store in `directory`, or else with Vault."""
+    console = TerminalConsole(run.file, run.connection_options)
+    if directory is not None:
+        store = _resolve_store(directory)
+        _refuse_second_configuration(store, lambda _: EXISTING_INSTALLATION_ADVICE)
+        access = run.resolve_openrouter_access()
+        with exit_on_service_error():
+            keys = fetch_account_keys(access, warn)
+        configure_embedded_monitoring(run.file, store, access, keys, console)
+        state = str(store)
+    else:
+        access = run.resolve_vault_access()
+        with exit_on_service_error():
+            keys = fetch_account_keys(access, warn)
+        try:
+            state = f"Vault, at {configure_vault_monitoring(run.file, access, keys, console)}"
+        except ServiceError as error:
+            return _report_vault_error(error, access)
+    echo(
+        f"Wrote {run.file}, which monitors the account's {pluralize(len(keys), 'key')} and changes "
+        f"none. rotator keeps its state in {state}."
+    )
+    is_found = run.is_exported or set_default(run.file)
+    print_monitoring_next_steps(run.file, access, config_is_found=is_found)
     return exit_codes.DONE
 
 

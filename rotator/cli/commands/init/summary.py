@@ -8,11 +8,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from rotator.cli.output import echo, warn
+from rotator.config.generator import PAGE_ADDRESS
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.services.init.access import InitAccess
 from rotator.services.init.embedded import ImportRequest, ImportResult, Switchover
 from rotator.services.init.workflow import InitResult
+from rotator.services.setup.access import OpenRouterAccess
 
 
 def print_summary(file: Path, result: InitResult) -> None:
@@ -76,11 +78,7 @@ def print_next_steps(
     echo()
     if not result.state.writable and not result.has_dedicated_mount:
         echo(f"  {_format_mount_command(result.dedicated_mount)}", wrap=False)
-    if access.token_was_prompted:
-        variable = access.token_source.env
-        echo(f"  read -rs {variable} && export {variable}    # then paste your token", wrap=False)
-    if not config_is_found:
-        echo(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", wrap=False)
+    _print_exports(file, access, config_is_found=config_is_found)
     echo("  rotator plan          # preview what rotator will do", wrap=False)
     echo("  rotator run --once    # do what is due now, such as creating a first key", wrap=False)
     echo()
@@ -90,6 +88,28 @@ def print_next_steps(
     echo("  in a container   `rotator docs install-container`", wrap=False)
     echo("  on Kubernetes    `rotator docs install-kubernetes`", wrap=False)
     echo("  in a terminal    rotator run", wrap=False)
+
+
+def print_monitoring_next_steps(
+    file: Path, access: OpenRouterAccess, *, config_is_found: bool
+) -> None:
+    """Print the command that shows the account, after ``init --monitor``."""
+    echo()
+    echo("Next, run:")
+    echo()
+    _print_exports(file, access, config_is_found=config_is_found)
+    echo(f"  rotator run    # then open http://{PAGE_ADDRESS}", wrap=False)
+    echo()
+    echo("To be notified of limits and unusual spending, see `rotator docs monitoring`.")
+
+
+def _print_exports(file: Path, access: OpenRouterAccess, *, config_is_found: bool) -> None:
+    """Print the commands that set the variables which the next command needs."""
+    if isinstance(access, InitAccess) and access.token_was_prompted:
+        variable = access.token_source.env
+        echo(f"  read -rs {variable} && export {variable}    # then paste your token", wrap=False)
+    if not config_is_found:
+        echo(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", wrap=False)
 
 
 def print_import_summary(request: ImportRequest, result: ImportResult) -> None:

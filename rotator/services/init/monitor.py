@@ -1,0 +1,114 @@
+"""Writes a configuration that only monitors the account, for ``init --monitor``.
+
+Such a configuration must not share the state of an installation that has targets. It would take them
+for removed targets, and retire their old keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSearch
+from rotator.config import parse
+from rotator.config.generator import render_config
+from rotator.core.keys.model import IssuedKey
+from rotator.engine.context import ledger_document_name
+from rotator.engine.installation import read_installation
+from rotator.errors import RejectedError
+from rotator.ports import LedgerStore
+from rotator.services.common.clock import current_time
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.init.access import InitAccess, open_vault
+from rotator.services.init.callbacks import InitConsole
+from rotator.services.init.workflow import build_vault_settings
+from rotator.services.setup.access import OpenRouterAccess
+from rotator.services.setup.files import write_config_file
+from rotator.services.setup.store import choose_instance, open_store, write_secrets
+from rotator.wiring.state_path import (
+    StateLocation,
+    choose_new_state,
+    find_writable_mounts,
+    resolve_instance_name,
+)
+
+EXISTING_INSTALLATION_ADVICE = (
+    "to monitor the account with an existing configuration, set `warn_unmanaged_keys = true` in its "
+    "[openrouter] table, add the line `[http]` at its end unless it has one, and run `rotator run`"
+)
+
+
+def configure_embedded_monitoring(
+    file: Path,
+    store: Path,
+    access: OpenRouterAccess,
+    keys: Mapping[str, IssuedKey],
+    console: InitConsole,
+) -> None:
+    """Create the embedded store if it is missing, and write the configuration to `file`.
+
+    Raises:
+        InvalidRequestError: the store has targets.
+        ServiceError, ConfigWriteError: the store or the file cannot be written.
+    """
+    with open_store(store, read_only=True) as (_, ledgers):
+        installation = read_installation(ledgers)
+        if _may_have_targets(ledgers):
+            raise InvalidRequestError(
+                f"the store {store} has targets, so nothing was written: "
+                f"{EXISTING_INSTALLATION_ADVICE}. For a separate store, add --store DIR"
+            )
+    initial = access.build_initial_config(file, store, choose_instance(installation, keys))
+    initial = access.save_credentials(initial, console.report)
+    text = render_config(replace(initial, serves_page=True))
+    parse(text.encode(), file)  # an unusable path must fail before the store is created
+    write_secrets(store, {}, console.warn)
+    write_config_file(file, text)
+
+
+def configure_vault_monitoring(
+    file: Path, access: InitAccess, keys: Mapping[str, IssuedKey], console: InitConsole
+) -> str:
+    """Write the configuration to `file`, and return its `vault.state`. No secret is read.
+
+    Raises:
+        InvalidRequestError: the token cannot write rotator's state anywhere.
+        ServiceError, ConfigWriteError: Vault cannot be read, or the file cannot be written.
+    """
+    with closing(open_vault(access)) as vault:
+        state = _choose_state(vault, keys.values())
+    initial = access.build_initial_config(file, build_vault_settings(access, state), state.instance)
+    initial = access.save_credentials(initial, console.report)
+    write_config_file(file, render_config(replace(initial, serves_page=True)))
+    return state.prefix
+
+
+def _choose_state(vault: VaultClient, keys: Collection[IssuedKey]) -> StateLocation:
+    """Return the first state path that is unused, or that was used only for monitoring."""
+    engines = VaultSearch(vault, SystemClock()).engines()
+    mounts = find_writable_mounts(
+        vault, [name for name, kind in engines.items() if kind == "kv-v2"]
+    )
+    taken: list[str] = []
+    while (state := choose_new_state(mounts, taken, keys, current_time())).writable:
+        ledgers = VaultLedgerStore(vault, state.prefix)
+        installation = read_installation(ledgers)
+        if installation is None:
+            return state
+        if not _may_have_targets(ledgers):
+            return replace(state, instance=resolve_instance_name(installation, keys))
+        taken.append(state.prefix)
+    raise InvalidRequestError(
+        "cannot keep rotator's state in Vault, because your token can write to no KV version 2 "
+        "engine: use another token, or add `--store ~/.local/share/rotator` to do without Vault"
+    )
+
+
+def _may_have_targets(ledgers: LedgerStore) -> bool:
+    try:
+        return bool(ledgers.names(ledger_document_name("")))
+    except RejectedError:
+        return True
