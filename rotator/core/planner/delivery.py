@@ -35,9 +35,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import compute_blocker_expiry
 from rotator.core.rules.delivery_retries import (
     compute_wait_end,
-    find_attempts,
     identify_publication,
-    is_outage,
     is_retry_held,
     list_postponed_steps,
 )
@@ -179,13 +177,10 @@ def _has_immediate_disable_due(snapshot: Snapshot) -> bool:
 def _needs_lookup(snapshot: Snapshot, served: ServedKey) -> bool:
     """Return whether the served key is unobserved, and there is cause to doubt that it works.
 
-    A rotation has just verified its key, so the usual delivery needs no request to OpenRouter. A
-    retry in an outage needs the lookup too, because the key's first use ends the outage.
+    A rotation has just verified its key, so the usual delivery needs no request to OpenRouter.
     """
     if snapshot.find_lookup(served.hash) is not None:
         return False
-    if find_attempts(snapshot) is not None and is_outage(snapshot):
-        return True
     is_repeated = snapshot.ledger.failure is not None or not snapshot.ledger.is_delivery_pending
     is_unverified = served.claimed_at is None or is_repeated or snapshot.listing is not None
     return served.has_removal_claim or (snapshot.delivers_key and is_unverified)

@@ -25,8 +25,8 @@ from rotator.core.rules.deadline import add_deadline_findings
 from rotator.core.rules.delivery_retries import (
     check_delivery_retries,
     describe_slow_retries,
+    find_last_revocation,
     has_failed_delivery,
-    is_outage,
     is_retry_held,
 )
 from rotator.core.rules.desired_state import compute_desired_state, compute_effective_access
@@ -451,7 +451,7 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
         return f"The served key {problem}, so applications' requests are rejected."
     if ledger.failure is not None and ledger.failure.reason is Reason.OUTAGE:
         return "The served key is unchanged, but OpenRouter did not accept it either."
-    if has_failed_delivery(snapshot) and is_outage(snapshot):
+    if has_failed_delivery(snapshot) and find_last_revocation(snapshot) is not None:
         return "An application may still have a revoked key, so its requests may be rejected."
     until = (
         f" until {format_timestamp(expires_at)}, when it expires" if expires_at is not None else ""

@@ -4,8 +4,10 @@ Each served key has one count, of the attempts in which a hook failed or a file 
 `MAX_PROMPT_ATTEMPTS`, those hooks and repairs are repeated once a day, and the target needs
 attention. Other steps do not wait for them, because they may belong to another application.
 
-A hold stops the retries. In an outage, neither a hold nor the count delays a failed hook, so only
-the backoff of the ledger's failure applies, which is at most an hour.
+A hold stops the retries. The exception is an outage: for one day after the revocation of a key that
+an application may have, neither a hold nor the count delays a failed hook, so only the backoff of
+the ledger's failure applies, which is at most an hour. The served key's spending cannot end an
+outage, because another application may share the key, and free models spend nothing.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from rotator.core.formatting import format_names
-from rotator.core.ledger.model import ServedKey
+from rotator.core.ledger.model import RetiringKey, ServedKey
 from rotator.core.model.actions import Finding
 from rotator.core.model.application_files import DeliveryAttempts
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW, VAULT_CLOCK_RESOLUTION, Snapshot
@@ -30,6 +32,7 @@ MAX_PROMPT_ATTEMPTS = 5
 """The number of failures and repairs after which the next attempt waits for a day."""
 
 _LONG_WAIT = timedelta(days=1)
+_MAX_OUTAGE = timedelta(days=1)
 
 
 def identify_publication(served: ServedKey) -> str:
@@ -72,7 +75,7 @@ def is_retry_held(snapshot: Snapshot) -> bool:
     """Return whether a hold stops the retries of a delivery. It never stops the first attempt."""
     if snapshot.hold is None or find_attempts(snapshot) is None:
         return False
-    return not is_outage(snapshot)
+    return not _is_outage(snapshot)
 
 
 def list_postponed_steps(snapshot: Snapshot) -> frozenset[str]:
@@ -80,7 +83,7 @@ def list_postponed_steps(snapshot: Snapshot) -> frozenset[str]:
     attempts = find_attempts(snapshot)
     if attempts is None or (snapshot.hold is None and compute_wait_end(snapshot) is None):
         return frozenset()
-    hooks = () if is_outage(snapshot) else _list_failed_hooks(snapshot, attempts)
+    hooks = () if _is_outage(snapshot) else _list_failed_hooks(snapshot, attempts)
     return frozenset((*(hook.id for hook in hooks), *_list_undone_repairs(snapshot, attempts)))
 
 
@@ -100,40 +103,45 @@ def compute_wait_end(snapshot: Snapshot) -> datetime | None:
     return snapshot.now + wait - elapsed + VAULT_CLOCK_RESOLUTION if is_waiting else None
 
 
-def is_outage(snapshot: Snapshot) -> bool:
-    """Return whether an application may have a revoked key, and nothing has used the served key.
+def _is_outage(snapshot: Snapshot) -> bool:
+    """Return whether an application may have a key that was revoked within the last day."""
+    revoked_at = find_last_revocation(snapshot)
+    return revoked_at is not None and snapshot.vault_now - revoked_at < _MAX_OUTAGE
 
-    A served key that was not observed counts as unused.
-    """
+
+def find_last_revocation(snapshot: Snapshot) -> datetime | None:
+    """Return the latest revocation of a key that a pending delivery has yet to replace, or None."""
     served = snapshot.served
     if served is None or not snapshot.ledger.is_delivery_pending:
-        return False
-    return _may_have_revoked_key(snapshot, served) and not _was_used(snapshot, served)
+        return None
+    keys = _list_keys_to_replace(snapshot, served)
+    revoked = (key for key in keys if is_known_invalid(snapshot, key))
+    return max((_find_revocation_time(snapshot, key) for key in revoked), default=None)
 
 
-def _may_have_revoked_key(snapshot: Snapshot, served: ServedKey) -> bool:
-    """Return whether the last delivered key, or one of an unfinished delivery since, is invalid."""
+def _list_keys_to_replace(snapshot: Snapshot, served: ServedKey) -> list[RetiringKey]:
+    """Return the last delivered key, and those of the unfinished deliveries since."""
     ledger = snapshot.ledger
+    keys = [key for key in (*ledger.retiring, *ledger.deleted) if not key.never_served]
     if not ledger.announced:  # the served key is delivered again, by a repair or by `deliver`
         attempts = snapshot.delivery_record.attempts
         was_repaired = attempts.publication == identify_publication(served) and attempts.files
         previous = ledger.find_last_retired_key()
-        return bool(was_repaired) or (previous is not None and previous.compromised)
-    delivered = ledger.find_retiring_key(ledger.announced)
-    return delivered is None or any(
-        is_known_invalid(snapshot, key)
-        for key in (*ledger.retiring, *ledger.deleted)
-        if not key.never_served and key.get_serving_order() >= delivered.get_serving_order()
-    )
+        return keys if was_repaired or (previous is not None and previous.compromised) else []
+    delivered = next((key for key in keys if key.hash == ledger.announced), None)
+    if delivered is None:
+        return keys
+    return [key for key in keys if key.get_serving_order() >= delivered.get_serving_order()]
 
 
-def _was_used(snapshot: Snapshot, served: ServedKey) -> bool:
-    """Return whether the key has spent since it was served. rotator's tests spend nothing."""
-    key = snapshot.find_served_key()
-    if key is None or not key.usage:
-        return False
-    is_new = served.claimed_at is not None
-    return is_new or (key.last_used_at is not None and key.last_used_at > served.published_at)
+def _find_revocation_time(snapshot: Snapshot, key: RetiringKey) -> datetime:
+    """Return when an invalid key stopped working, or when it was replaced if that was later."""
+    observed = snapshot.find_key(key.hash)
+    # Only OpenRouter knows when a key was disabled in its console.
+    disabled_at = key.disabled_at or (observed.updated_at if observed is not None else None)
+    now = snapshot.latest_now + MAX_CLOCK_SKEW
+    times = (time for time in (disabled_at, key.expires_at) if time is not None and time <= now)
+    return max(key.since, min(times, default=key.since))
 
 
 def check_delivery_retries(snapshot: Snapshot) -> Finding | None:
@@ -156,7 +164,7 @@ def describe_slow_retries(snapshot: Snapshot) -> str:
         cause = f"A key that no longer works keeps coming back in {format_names(paths)}. "
     return (
         f"{cause}Each attempt may restart the application, so rotator now tries only "
-        "once a day, or hourly if a hook fails during an outage. Fix the cause, and then run "
+        "once a day, or hourly for one day after a revocation. Fix the cause, and then run "
         f"`rotator deliver {snapshot.target.name}`."
     )
 

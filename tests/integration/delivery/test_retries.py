@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.rules.delivery_retries import MAX_PROMPT_ATTEMPTS
+from rotator.sandbox.openrouter import key_hash
 from tests.support.application import NAME
 
 
@@ -75,13 +76,39 @@ def test_a_hold_stops_the_retries_but_not_deliver(app):
     assert app.take_log() == ["restart"]
 
 
-def test_an_outage_is_retried_hourly_during_a_hold_until_the_new_key_is_used(app):
+@pytest.mark.parametrize("is_held", [True, False])
+def test_an_outage_is_retried_hourly_for_one_day(app, is_held):
+    fail_restart(app, "--compromised")
+    if is_held:
+        app.run("hold", NAME, "--why", "maintenance")
+    assert count_restarts(app, MAX_PROMPT_ATTEMPTS, hours=4) == MAX_PROMPT_ATTEMPTS
+    assert count_restarts(app, 2, hours=1.5) == 2
+    app.wait(code=None, hours=2)
+    assert app.take_log() == []
+    assert "may still have a revoked key" in app.run("status", NAME, code=None)
+    app.wait(code=None, days=1)
+    assert app.take_log() == ([] if is_held else ["restart"])
+
+
+def test_another_application_s_spending_does_not_end_an_outage(app):
     fail_restart(app, "--compromised")
     app.run("hold", NAME, "--why", "maintenance")
-    runs = MAX_PROMPT_ATTEMPTS + 3
-    assert count_restarts(app, runs, hours=1) == runs
     app.use(app.key())
-    app.wait(code=None, hours=1)
+    assert count_restarts(app, 1, hours=1) == 1
+
+
+@pytest.mark.parametrize("is_in_console", [True, False])
+def test_an_outage_starts_with_the_revocation_and_not_with_the_rotation(app, is_in_console):
+    fail_restart(app)
+    app.run("hold", NAME, "--why", "maintenance")
+    app.wait(code=None, days=3)
+    if is_in_console:
+        app.stand.sandbox.account.set_disabled(key_hash(app.first), disabled=True)
+    else:
+        app.run("retire", NAME, key_hash(app.first)[:12], "--yes", code=None)
+    app.take_log()
+    assert count_restarts(app, 2, hours=11) == 2
+    app.wait(code=None, hours=3)
     assert app.take_log() == []
 
 
