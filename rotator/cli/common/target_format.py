@@ -169,6 +169,8 @@ def _format_served_use(use: ServedKeyUse, now: datetime) -> str:
     last_use = format_time_ago(use.last_used_at, now) if use.last_used_at is not None else ""
     if use.has_switched:
         return f"{last_use or 'yes'}: an application uses the served key"
+    if use.has_spent:  # rotator's test spends nothing
+        return last_use or "yes"
     return f"{last_use}, possibly only by rotator's own test" if last_use else "no use is recorded"
 
 

@@ -78,10 +78,12 @@ class ServedKeyUse:
     Attributes:
         last_used_at: the key's last use, or None. rotator's own test of the key may count as a use.
         has_switched: whether the key's spending proves that an application has switched to it.
+        has_spent: whether the key has ever spent, possibly before it was served.
     """
 
     last_used_at: datetime | None
     has_switched: bool
+    has_spent: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,7 +293,9 @@ def build_target_status(
         findings=add_deadline_findings(snapshot, dict.fromkeys((*planned, *observed))),
         observed_at=snapshot.now,
         sibling_ledgers=snapshot.sibling_ledgers,
-        served_use=ServedKeyUse(served_key.last_used_at, has_new_key_spent(snapshot))
+        served_use=ServedKeyUse(
+            served_key.last_used_at, has_new_key_spent(snapshot), bool(served_key.usage)
+        )
         if served_key is not None
         else None,
     )

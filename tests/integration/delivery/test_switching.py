@@ -60,6 +60,14 @@ def test_a_moved_last_use_without_spending_is_shown_but_is_no_switch(app, old_ke
     assert app.stand.works(old_key)
 
 
+def test_the_use_of_an_adopted_key_that_has_spent_is_not_attributed_to_rotator(app):
+    app.configure()
+    app.wait()
+    status = app.run("status", NAME)
+    assert "rotator's own test" not in status
+    assert "no use is recorded" not in status
+
+
 def test_the_policy_can_disable_the_key_at_the_deadline_anyway(app, old_key):
     app.configure(files=[], policy=f'{POLICY}\ndrain.then = "disable"')
     use_old_key(app, old_key, hours=25)
