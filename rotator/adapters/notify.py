@@ -22,19 +22,13 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from rotator import __version__
-from rotator.errors import ConfigurationError, RejectedError, RotatorError, TransientError
+from rotator.errors import RejectedError, RotatorError, TransientError
 from rotator.network.connector import connect
 from rotator.network.failures import describe_network_error
 from rotator.network.sanitize import sanitize_message
 from rotator.network.tls import create_tls_context
 from rotator.network.urls import is_http_url
 from rotator.secret import MASK, Secret
-
-_MAX_PAGER_BODY_CHARS = 1024
-"""Services with a body limit up to this size get a truncated text instead of several parts.
-
-A pager such as PagerDuty would otherwise page the operator once for each part.
-"""
 
 _INVALID_URL_MESSAGE = "is not an apprise URL (https://github.com/caronc/apprise/wiki)"
 _WEBHOOK_SCHEMES = {"http": "json", "https": "jsons"}
@@ -213,7 +207,7 @@ def _delivery_scope(
 def _load_destination(url: Secret) -> tuple[Any, list[str]]:
     """Return an `Apprise` object for one destination (None for an invalid URL) and any warnings.
 
-    Unless the URL says otherwise, an overlong text will be split, or truncated for a pager.
+    Unless the URL says otherwise, an overlong text will be split.
     """
     import apprise
 
@@ -225,9 +219,7 @@ def _load_destination(url: Secret) -> tuple[Any, list[str]]:
     for service in destination:
         # By default an overlong text is sent unchanged, which Discord rejects.
         if service.overflow_mode == apprise.OverflowMode.UPSTREAM:
-            modes = apprise.OverflowMode
-            is_pager = service.body_maxlen <= _MAX_PAGER_BODY_CHARS
-            service.overflow_mode = modes.TRUNCATE if is_pager else modes.SPLIT
+            service.overflow_mode = apprise.OverflowMode.SPLIT
     return destination, causes
 
 
@@ -236,9 +228,12 @@ def _describe_invalid_url(subject: str, url: Secret, problems: list[str]) -> str
     message = f"{subject} {_INVALID_URL_MESSAGE}"
     scheme = url.reveal().partition("://")[0].lower()
     if replacement := _WEBHOOK_SCHEMES.get(scheme):
+        # apprise takes other parameters for its own options, and does not send them.
+        query_hint = ", and put `-` before the name of each query parameter, as in ?-NAME=VALUE"
         return (
-            f"{message}: for your own webhook, replace `{scheme}` with `{replacement}`, "
-            f"as in {replacement}://HOST/PATH"
+            f"{message}: a service such as Telegram, Mattermost or ntfy needs its own scheme from "
+            f"that page. For your own webhook, replace `{scheme}` with `{replacement}`, "
+            f"as in {replacement}://HOST/PATH{query_hint if '?' in url.reveal() else ''}"
         )
     return ": ".join((message, *problems[:1]))
 
@@ -307,8 +302,11 @@ def _request(url: Secret) -> str:
 class Notifier:
     """Sends notifications to all configured destinations."""
 
-    def __init__(self, read_destinations: Callable[[], Iterable[Secret]]) -> None:
-        """Take a function that returns the destinations' URLs, called for each notification."""
+    def __init__(self, read_destinations: Callable[[], Iterable[Secret | RotatorError]]) -> None:
+        """Take a function that returns each destination's URL, or the error of reading that URL.
+
+        The function is called for each notification.
+        """
         self._read_destinations = read_destinations
 
     def send(self, title: str, text: str, *, is_last_attempt: bool = True) -> str:
@@ -320,12 +318,15 @@ class Notifier:
             A description of the destinations that failed, or "" if all accepted the notification.
 
         Raises:
-            RejectedError: the destinations' URLs cannot be read.
             TransientError: every destination failed.
         """
         failures = []
         number = 0
-        for number, url in enumerate(self._read_urls(), 1):
+        for number, url in enumerate(self._read_destinations(), 1):
+            if isinstance(url, RotatorError):
+                cause = "; ".join(str(url).splitlines())
+                failures.append(f"the URL of destination {number} cannot be read: {cause}")
+                continue
             destination, problems = _load_destination(url)
             if destination is None:
                 failures.append(_describe_invalid_url(f"destination {number}", url, problems))
@@ -350,9 +351,12 @@ class Notifier:
         Only HTTP destinations are contacted, and passing the probe does not guarantee delivery.
 
         Raises:
-            RejectedError: as for `send`.
+            RejectedError: a URL cannot be read. The other destinations are probed first.
         """
-        for number, url in enumerate(self._read_urls(), 1):
+        urls = tuple(self._read_destinations())
+        for number, url in enumerate(urls, 1):
+            if isinstance(url, RotatorError):
+                continue
             destination, problems = _load_destination(url)
             if destination is None:
                 yield _describe_invalid_url(f"destination {number}", url, problems)
@@ -365,12 +369,5 @@ class Notifier:
                     destination.notify(body="-", body_format="text")
                 if causes:
                     yield f"destination {number} cannot be reached: {causes[0]}"
-
-    def _read_urls(self) -> tuple[Secret, ...]:
-        """Return the destinations' URLs."""
-        try:
-            return tuple(self._read_destinations())
-        except ConfigurationError as error:
-            raise RejectedError(
-                "notify", "read the destinations", error.summary, error.advice
-            ) from None
+        if any(isinstance(url, RotatorError) for url in urls):
+            raise RejectedError("notify", "probe the destinations", "a URL cannot be read")

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from heapq import nlargest
+from typing import NamedTuple
 
 from rotator.adapters.notify import Notifier
 from rotator.core.formatting import format_names, pluralize
+from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.core.model.alerts import (
     AlertSet,
     SentAlerts,
@@ -45,8 +47,12 @@ _PATH_PATTERN = r"(?<![^\s(])~?/[\w.@+/-]*\w(?: [\w.@+-]+/[\w.@+/-]*\w)*"
 """An absolute path, in which a directory's name may have a space, as in "Application Support"."""
 
 _ESCAPE_PATTERN = re.compile(
-    rf"(?P<code>`[^`]*`)|(?P<path>{_PATH_PATTERN})|{_MENTION_OR_LINK_PATTERN.pattern}"
+    rf"(?P<verbatim>`[^`]*`|{re.escape(MANAGEMENT_KEYS_URL)}(?=,? ))"
+    rf"|(?P<path>{_PATH_PATTERN})|{_MENTION_OR_LINK_PATTERN.pattern}"
 )
+
+_MENTION_MARKUP_PATTERN = re.compile(r"<(?=[!@#]|users/|at[ >])")
+"""The start of a mention in a chat's own markup, such as ``<!here>``, which backticks may not stop."""
 
 
 def _escape_mentions_and_links(text: str) -> str:
@@ -59,7 +65,7 @@ def _escape_mentions_and_links(text: str) -> str:
     quoted = range(text.find('"'), text.rfind('"'))
 
     def escape(match: re.Match[str]) -> str:
-        if match["code"]:
+        if match["verbatim"]:
             return match[0]
         if match["path"] and match.start() not in quoted:
             return f"`{match[0]}`" if _MENTION_OR_LINK_PATTERN.search(match[0]) else match[0]
@@ -67,7 +73,37 @@ def _escape_mentions_and_links(text: str) -> str:
             return _MENTION_OR_LINK_PATTERN.sub("\\g<0>\u200b", match[0])
         return f"{match[0]}\u200b"
 
-    return _ESCAPE_PATTERN.sub(escape, text)
+    return _MENTION_MARKUP_PATTERN.sub("<\u200b", _ESCAPE_PATTERN.sub(escape, text))
+
+
+class _Line(NamedTuple):
+    """A line of a notification, and the number of alerts that it stands for."""
+
+    text: str
+    alert_count: int = 1
+
+
+def _format_lines(
+    new_alerts: Iterable[tuple[str, str]], alert_sets: Mapping[str, AlertSet]
+) -> list[_Line]:
+    """Return the lines for the new alerts. Targets with the same alert share a line."""
+    subjects_by_text: dict[str, list[str]] = {}
+    unmanaged: dict[str, float] = {}
+    for subject, text in new_alerts:
+        if subject.startswith(UNMANAGED_SUBJECT_PREFIX):
+            unmanaged[text] = alert_sets[subject].priorities.get(text, 0.0)
+        else:
+            subjects_by_text.setdefault(text, []).append(subject)
+    lines = []
+    for text, names in subjects_by_text.items():
+        is_global = names[0].startswith(GLOBAL_SUBJECT_PREFIX)
+        lines.append(_Line(text if is_global else f"{format_names(names)}: {text}", len(names)))
+    # Last and summarized, so that unmanaged keys cannot displace an alert about a target.
+    lines += map(_Line, nlargest(_MAX_UNMANAGED_KEY_LINES, unmanaged, key=unmanaged.__getitem__))
+    if (omitted := len(unmanaged) - _MAX_UNMANAGED_KEY_LINES) > 0:
+        summary = f"... and {omitted} more about unmanaged keys: run `rotator keys`"
+        lines.append(_Line(summary, omitted))
+    return lines
 
 
 class AlertDispatcher:
@@ -124,48 +160,28 @@ class AlertDispatcher:
             self._write_sent_alerts(context, sent_alerts, version)
         if has_unsaved_record and self._is_cache_saved:
             return
-        subjects_by_text: dict[str, tuple[str, ...]] = {}
-        unmanaged: dict[str, float] = {}
-        for subject, text in find_new_alerts(sent_alerts, alert_sets):
-            if subject.startswith(UNMANAGED_SUBJECT_PREFIX):
-                unmanaged[text] = alert_sets[subject].priorities.get(text, 0.0)
-            else:
-                subjects_by_text[text] = (*subjects_by_text.get(text, ()), subject)
-        lines = [
-            text if names[0].startswith(GLOBAL_SUBJECT_PREFIX) else f"{format_names(names)}: {text}"
-            for text, names in subjects_by_text.items()
-        ]
-        # Last and summarized, so that unmanaged keys cannot displace an alert about a target.
-        lines += nlargest(_MAX_UNMANAGED_KEY_LINES, unmanaged, key=unmanaged.__getitem__)
-        if (omitted := len(unmanaged) - _MAX_UNMANAGED_KEY_LINES) > 0:
-            lines.append(f"... and {omitted} more about unmanaged keys: run `rotator keys`")
-        alert_count = sum(map(len, subjects_by_text.values())) + len(unmanaged)
+        lines = _format_lines(find_new_alerts(sent_alerts, alert_sets), alert_sets)
         updated = mark_alerts_sent(sent_alerts, alert_sets, context.clock.now())
         if updated == sent_alerts and self._is_cache_saved:
             self._cached_sent_alerts = sent_alerts
-        elif (
-            self._write_sent_alerts(context, updated, version)
-            and lines
-            and not self._send(lines, alert_count)
-        ):
+        elif self._write_sent_alerts(context, updated, version) and lines and not self._send(lines):
             # The send failed, so restore the previous record on top of the version just written.
             self._write_sent_alerts(
                 context, sent_alerts, version + 1 if version is not None else None
             )
 
-    def _send(self, lines: list[str], alert_count: int) -> bool:
+    def _send(self, lines: list[_Line]) -> bool:
         """Send one notification, and return whether at least one destination accepted it.
 
-        Only the first `_MAX_MESSAGE_LINES` of `lines` are sent. `alert_count` is the number in the
-        title. Failures are logged and counted, and repeated ones allow a short fallback message.
+        Only the first `_MAX_MESSAGE_LINES` of `lines` are sent. Failures are logged and counted,
+        and repeated ones allow a short fallback message.
         """
+        alert_count = sum(line.alert_count for line in lines)
         title = f"rotator {self._instance}: {pluralize(alert_count, 'new alert')}"
-        if len(lines) > _MAX_MESSAGE_LINES:
-            more = (
-                f"... and {len(lines) - _MAX_MESSAGE_LINES} more: run `rotator status` to see all"
-            )
-            lines = [*lines[:_MAX_MESSAGE_LINES], more]
-        text = "\n".join(map(_escape_mentions_and_links, lines))
+        texts = [line.text for line in lines[:_MAX_MESSAGE_LINES]]
+        if omitted := sum(line.alert_count for line in lines[_MAX_MESSAGE_LINES:]):
+            texts.append(f"... and {omitted} more: run `rotator status` to see all")
+        text = "\n".join(map(_escape_mentions_and_links, texts))
         try:
             failed_destinations = self._notifier.send(
                 title,

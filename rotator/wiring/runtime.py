@@ -23,7 +23,7 @@ from rotator.adapters.clock import SystemClock
 from rotator.adapters.hooks import ConfiguredHooks, Hook
 from rotator.adapters.notify import Notifier
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
-from rotator.config import Config, SecretResolver
+from rotator.config import Config, SecretResolver, SecretSource
 from rotator.config.schema import VaultConfig
 from rotator.core.keys.installation import Installation, InstallationConfig, create_installation
 from rotator.core.ledger.model import AuditHead
@@ -42,8 +42,14 @@ from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.storage.audit import append_audit_event
 from rotator.engine.storage.write_quota import MIN_WRITES_TO_SYNC, sync_write_count
-from rotator.errors import AuditUnavailableError, OperatorActionRequiredError, ServiceError
+from rotator.errors import (
+    AuditUnavailableError,
+    OperatorActionRequiredError,
+    RotatorError,
+    ServiceError,
+)
 from rotator.ports import AuditSink, Clock, LedgerStore, UnsettledIntent
+from rotator.secret import Secret
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from rotator.wiring.credentials import (
     ManagementKeyProvider,
@@ -509,7 +515,14 @@ def _build_notifier(config: Config, resolver: SecretResolver) -> Notifier | None
     table = config.notify
     if table is None or (table.ping is not None and not table.to):
         return None
-    return Notifier(lambda: [resolver.read(destination, "notify.to") for destination in table.to])
+
+    def read_url(source: SecretSource) -> Secret | RotatorError:
+        try:
+            return resolver.read(source, "notify.to")
+        except RotatorError as error:
+            return error
+
+    return Notifier(lambda: map(read_url, table.to))
 
 
 def _new_holder_name() -> str:

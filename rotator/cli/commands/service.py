@@ -90,7 +90,8 @@ def install(session: CliSession, ping: str | None, *, yes: bool) -> int:
     echo(f"{'Updated' if result.is_update else 'Installed'} the schedule: a run every 15 minutes.")
     echo(result.log)
     if result.has_pinged:
-        echo("Sent a first ping. Set the switch to expect a ping every 15 minutes.")
+        echo("Sent a first ping. Confirm that the switch shows it: a wrong URL may get no error.")
+        echo("Set the switch to alert you after an hour without a ping.")
     if not result.has_destinations:
         echo("No notifications are set up. To hear about problems, run `rotator notify add`.")
     for warning in result.warnings:

@@ -65,20 +65,21 @@ def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:
 def _check_notifications(runtime: Runtime) -> Iterator[CheckResult]:
     """Check the notification destinations, as far as possible without sending a notification.
 
-    Yields a failure for each faulty destination, or one passing result. Yields nothing if
-    notifications are not configured or a URL is unreadable.
+    Yields a failure for each faulty destination, or one passing result. There is no passing result
+    if notifications are not configured or a URL is unreadable.
     """
     if runtime.notifier is None:
         return
     name = "notify"
     test_hint = "`rotator notify test` sends a test notification"
     with suppress(RejectedError):  # `_check_secret_references` reports an unreadable URL
-        failures = list(runtime.notifier.probe_destinations())
-        for failure in failures:
+        has_failed = False
+        for failure in runtime.notifier.probe_destinations():
+            has_failed = True
             yield CheckResult(
                 name, False, failure, f"correct its URL in `notify.to`; then {test_hint}"
             )
-        if not failures:
+        if not has_failed:
             yield CheckResult(name, True, f"no problem found in the destination URLs; {test_hint}")
 
 

@@ -273,11 +273,24 @@ def test_a_notification_that_is_too_long_for_its_destination_is_split(
     monkeypatch.setattr("apprise.plugins.custom_json.NotifyJSON.body_maxlen", 100)
     text = "\n".join(f"customers/c{number}: The old key is still used." for number in range(20))
     assert Notifier(lambda: [Secret(receiver.url)]).send("title", text) == ""
-    assert len(receiver.messages) == 1  # A destination with such a short limit is a pager.
-    monkeypatch.setattr("rotator.adapters.notify._MAX_PAGER_BODY_CHARS", 50)
-    assert Notifier(lambda: [Secret(receiver.url)]).send("title", text) == ""
     assert len(receiver.messages) > 5
-    assert "customers/c19: " in receiver.messages[-1]["message"]
+    assert " ".join(part["message"] for part in receiver.messages).split() == text.split()
+
+
+@pytest.mark.parametrize("mention", ["<!here>", "<@U123>", "<users/all>"])
+def test_a_directory_name_cannot_mention_anyone_even_in_a_command(context, receiver, mention):
+    text = f"/srv/{mention}/.env has no key: run `rotator add '/srv/{mention}/.env'`"
+    messages(Secret(receiver.url)).send_new_alerts(context, blocked_alerts("billing", text=text))
+    assert mention not in receiver.messages[0]["message"]
+
+
+def test_an_unreadable_url_fails_only_its_own_destination(stand, receiver) -> None:
+    stand.write(more='[notify]\nto = [{ file = "/no/such/file" }, { env = "RECEIVER" }]\n')
+    result = stand.call("notify", "test", RECEIVER=receiver.url)
+    assert (result.exit_code, len(receiver.messages)) == (1, 1)
+    assert "destination 1 cannot be read: notify.to: file /no/such/file" in result.output
+    assert "destination 2 is not an apprise URL" in stand.call("check", RECEIVER="x").output
+    assert "no problem found" not in stand.call("check", RECEIVER=receiver.url).output
 
 
 @pytest.mark.parametrize(
@@ -286,6 +299,8 @@ def test_a_notification_that_is_too_long_for_its_destination_is_split(
         ("json://127.0.0.1:1/secret-token", "destination 1 did not accept the notification"),
         ("secret-token", "destination 1 is not an apprise URL"),
         ("http://127.0.0.1:1/secret-token", "replace `http` with `json`, as in json://HOST/PATH"),
+        ("http://127.0.0.1:1/?token=secret-token", "as in ?-NAME=VALUE"),
+        ("http://127.0.0.1:1/hooks/secret-token", "Mattermost or ntfy needs its own scheme"),
         ("HTTPS://127.0.0.1:1/secret-token", "replace `https` with `jsons`, as in jsons://HOST"),
     ],
 )
@@ -332,16 +347,10 @@ def test_sending_without_destinations_succeeds() -> None:
 def test_a_temporarily_unreadable_destination_loses_no_notification(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture
 ) -> None:
-    receivers: list[Secret] = []
-
-    def read() -> list[Secret]:
-        if not receivers:
-            raise ConfigurationError(("notify.to: the file is gone",))
-        return receivers
-
-    dispatcher = AlertDispatcher(Notifier(read), "test")
+    receivers = [ConfigurationError(("notify.to: the file is gone",))]
+    dispatcher = AlertDispatcher(Notifier(lambda: receivers), "test")
     dispatcher.send_new_alerts(context, blocked_alerts("billing"))
-    receivers.append(Secret(receiver.url))
+    receivers[0] = Secret(receiver.url)
     dispatcher.send_new_alerts(context, blocked_alerts("billing"))
     assert receiver.messages[0]["message"] == f"billing: {BLOCKED}"
     assert "failed to send notification, will retry: notify: " in caplog.text

@@ -36,7 +36,8 @@ def test_the_documented_command_makes_each_run_ping(embedded, machine, switch) -
     (block,) = blocks("monitoring.md", "Detect that rotator has stopped")
     url = f"{switch.url()}?status=up&msg=OK&ping="
     output = call(embedded, *block.replace("URL", url).split()[1:], "--yes")
-    assert "Sent a first ping" in output
+    assert "Sent a first ping. Confirm that the switch shows it" in output
+    assert "after an hour without a ping" in output
     assert "rotator notify add" in output
     config = embedded.config()
     assert stat.S_IMODE(config.notify.ping.file.stat().st_mode) == 0o600
