@@ -2,116 +2,206 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
 import click
+from click.shell_completion import CompletionItem
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.preview import Row, describe_key, print_rows, require_confirmation
 from rotator.cli.common.session import InterruptFlag, complete_target, pass_session, terminal_caller
 from rotator.cli.output import echo, short_hash, warn
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, format_time_until
+from rotator.regular_files import is_gone
 from rotator.services.common.clock import current_time
+from rotator.services.remove.files import FileRemoval
 from rotator.services.remove.keys import KeyFate
-from rotator.services.remove.workflow import RemovePlan, remove_target
+from rotator.services.remove.plan import RemovePlan, TargetRemoval
+from rotator.services.remove.workflow import remove_application
 
 _LABELS = {KeyFate.KEPT: "Keeps", KeyFate.RETIRES: "Retires", KeyFate.REVOKED: "Disables"}
 
 
+def _complete(
+    ctx: click.Context, parameter: click.Parameter, incomplete: str
+) -> list[CompletionItem]:
+    """Complete a target's name, or else let the shell complete a path."""
+    return complete_target(ctx, parameter, incomplete) or [CompletionItem(incomplete, type="file")]
+
+
 @click.command()
-@click.argument("name", shell_complete=complete_target)
+@click.argument("name", metavar="FILE|NAME", shell_complete=_complete)
 @click.option(
-    "--revoke", is_flag=True, help="Disable all its keys now, unless another target uses them."
+    "--revoke",
+    is_flag=True,
+    help="Disable all keys of the target NAME now, unless another target uses them.",
 )
 @click.option("--yes", is_flag=True, help="Do not prompt.")
 @pass_session
 def remove(session: CliSession, *, name: str, revoke: bool, yes: bool) -> int:
-    """Remove the target NAME and its hooks from the configuration.
+    """Remove an application's FILE, or the whole target NAME, from the configuration.
 
-    The application keeps working: rotator keeps and names every key that the application may have,
-    and no longer rotates those keys. Other old keys are disabled once they are unused. If the
-    application is gone, add --revoke to disable all its keys now.
+    With FILE, this undoes `rotator add FILE`, even if the file is gone. It also removes the file's
+    restart command, unless another file needs it. If the target has no other file and no push hook,
+    the whole target is removed.
+
+    When a whole target is removed, its applications keep working: rotator keeps and names every key
+    that they may have, and no longer manages those keys. Other old keys are disabled once they are
+    unused. If the applications are gone, add --revoke to disable all the target's keys now.
 
     The command shows what it will do, and asks once. It also works for a target that you have
     already deleted from the configuration. It never changes the application's files.
 
     \b
     Examples:
+      rotator remove ~/billing/.env
       rotator remove billing
       rotator remove billing --revoke
 
     \b
     Exit codes:
-      0  the target is removed
+      0  the file or the target is removed
       1  an operation failed; run the command again
-      2  the target or the configuration cannot be used, and nothing was changed
+      2  the argument or the configuration cannot be used, and nothing was changed
     """
     interrupt = InterruptFlag()
 
     def confirm(plan: RemovePlan) -> None:
-        _print_preview(name, plan)
+        for file_removal in plan.files:
+            _print_file_preview(plan, file_removal)
+        for removal in plan.targets:
+            _print_target_preview(plan, removal)
         require_confirmation(interrupt, yes=yes)
 
     caller = terminal_caller(interrupt)
-    plan = remove_target(session.load_config(), name, confirm, caller, revoke=revoke)
-    for line in _list_results(name, plan):
+    plan = remove_application(session.load_config(), name, confirm, caller, revoke=revoke)
+    for line in _list_results(plan):
         echo(line)
     return exit_codes.DONE
 
 
-def _print_preview(name: str, plan: RemovePlan) -> None:
-    suffix = "" if plan.edit.has_target else ", which is not in this configuration"
-    echo(f"Target {name}{suffix}")
-    print_rows((*_list_config_rows(plan), *_list_key_rows(plan)))
+def _print_file_preview(plan: RemovePlan, removal: FileRemoval) -> None:
+    echo(f"Target {removal.target.name}, which stays in {plan.config.source}")
+    print_rows(_list_file_rows(removal))
     echo()
-    if plan.successor is None and not plan.edit.has_target and plan.keys:
-        warn(f"if another configuration still has {name}, run the command with that one instead")
-    if plan.successor is not None and (plan.edit.hooks or plan.edit.shared_hooks):
+    if fate := _describe_shared_key(removal):
         warn(
-            f"{plan.successor} now serves the secret of {name}. To keep the hooks, put "
-            f"{plan.successor} into their `targets` instead"
+            f"{fate}. If its application still runs, give it a key of its own: create a key at "
+            "OpenRouter, put it into the file, and restart the application. To have that key "
+            f"rotated, run `rotator add {shlex.quote(removal.file)}` afterwards"
+        )
+    for file in removal.unrestarted:
+        warn(
+            f"no restart command is left for {file}. If its application needs one, run "
+            f"`rotator add {shlex.quote(file)} --restart COMMAND`"
         )
 
 
-def _list_config_rows(plan: RemovePlan) -> Iterator[Row]:
-    if plan.edit.has_target:
+def _list_file_rows(removal: FileRemoval) -> Iterator[Row]:
+    yield "Removes", f"its file {_describe_file(removal.file)}"
+    for hook in removal.hooks:
+        yield "Removes", f"that file's hook: {hook}"
+    for file in removal.target.files:
+        yield "Keeps", f"its file {_describe_file(file)}"
+    for hook, file in removal.kept_hooks:
+        yield "Keeps", f"the hook that {file} may need: {hook}"
+    if not removal.target.files:
+        yield "Keeps", "its push hook"
+
+
+def _describe_file(path: str) -> str:
+    return f"{path}, which is gone" if is_gone(path) else path
+
+
+def _describe_shared_key(removal: FileRemoval) -> str:
+    """Return when the key in a removed file will be disabled, or "" if it has no such key."""
+    name = removal.target.name
+    if removal.is_unreadable:
+        return (
+            f"{removal.file} cannot be read. If it has a key of {name}, rotator disables that key "
+            "after replacing it"
+        )
+    if (key := removal.shared_key) is None:
+        return ""
+    when = "after the hold ends and the key is replaced"
+    if (start := key.disabled_from) is not None:
+        when = f"from {start:%Y-%m-%d} ({format_time_until(start, current_time())})"
+    return (
+        f"{removal.file} still has the key {short_hash(key.hash)} of {name}, and gets no new key. "
+        f"That key will be disabled {when}, as soon as it is idle"
+    )
+
+
+def _print_target_preview(plan: RemovePlan, removal: TargetRemoval) -> None:
+    name = removal.name
+    edit = removal.edit
+    suffix = "" if edit.has_target else ", which is not in this configuration"
+    echo(f"Target {name}{suffix}")
+    print_rows((*_list_config_rows(plan, removal), *_list_key_rows(removal)))
+    echo()
+    if removal.successor is None and not edit.has_target and removal.keys:
+        warn(f"if another configuration still has {name}, run the command with that one instead")
+    if removal.successor is not None and (edit.hooks or edit.shared_hooks):
+        warn(
+            f"{removal.successor} now serves the secret of {name}. To keep the hooks, put "
+            f"{removal.successor} into their `targets` instead"
+        )
+
+
+def _list_config_rows(plan: RemovePlan, removal: TargetRemoval) -> Iterator[Row]:
+    if removal.edit.has_target:
         yield "Removes", f"its [[target]] from {plan.config.source}"
-    for hook in plan.edit.hooks:
+    for hook in removal.edit.hooks:
         yield "Removes", f"its hook: {hook}"
-    for hook in plan.edit.shared_hooks:
+    for hook in removal.edit.shared_hooks:
         yield "Removes", f"its name from a hook that other targets keep: {hook}"
+    for file in removal.files:
+        yield "Affects", _describe_file(file)
+    if removal.secret and removal.successor is None:
+        yield "Affects", f"any readers of {removal.secret}, which lose rotation too"
 
 
-def _list_key_rows(plan: RemovePlan) -> Iterator[Row]:
-    for decision in plan.keys:
+def _list_key_rows(removal: TargetRemoval) -> Iterator[Row]:
+    for decision in removal.keys:
         yield _LABELS[decision.fate], describe_key(decision.key)
         if decision.cause:
             yield "", f"because {decision.cause}"
-        elif decision.fate is KeyFate.RETIRES and plan.is_discoverable:
+        elif decision.fate is KeyFate.RETIRES and removal.is_discoverable:
             yield "", "a later run disables it once it is unused"
         elif decision.fate is KeyFate.RETIRES:
             command = f"rotator keys disable {short_hash(decision.hash)}"
             yield "", f"run `{command}` once it is unused, because runs may not list the ledgers"
-    if not plan.keys:
+    if not removal.keys:
         yield "Keys", "none that works"
 
 
-def _list_results(name: str, plan: RemovePlan) -> Iterator[str]:
+def _list_results(plan: RemovePlan) -> Iterator[str]:
     """Yield what was done, and what the operator may have to do next."""
-    if plan.edit.changes_config:
+    if plan.changes_config:
         yield f"Updated {plan.config.source}."
+    for file_removal in plan.files:
+        yield f"{file_removal.file} is removed from {file_removal.target.name}."
+    for removal in plan.targets:
+        yield from _list_target_results(removal)
+    is_running = plan.last_run is not None and plan.last_run.is_daemon_running(current_time())
+    if is_running and plan.changes_config:
+        step = "send it SIGHUP" if plan.edited.hooks == plan.config.hooks else "restart it"
+        yield f"The running daemon keeps rotating and delivering as before until you {step}."
+
+
+def _list_target_results(removal: TargetRemoval) -> Iterator[str]:
+    name = removal.name
     yield f"{name} is removed."
-    for decision in plan.select_keys(KeyFate.REVOKED):
+    for decision in removal.select_keys(KeyFate.REVOKED):
         yield f"{name}: {short_hash(decision.hash)} is disabled"
-    kept = plan.select_keys(KeyFate.KEPT)
+    kept = removal.select_keys(KeyFate.KEPT)
+    for decision in kept:
+        if decision.is_shared:
+            yield f"{name}: {short_hash(decision.hash)} stays enabled, because {decision.cause}"
     if own := [short_hash(decision.hash) for decision in kept if not decision.is_shared]:
         yield (
-            f"Still enabled, and no longer rotated: {format_names(own, len(own))}. If the "
-            f"application is gone, run `rotator remove {name} --revoke`."
+            f"Still enabled, and no longer rotated: {format_names(own, len(own))}. If all its "
+            f"applications are gone, run `rotator remove {name} --revoke`."
         )
-    is_running = plan.last_run is not None and plan.last_run.is_daemon_running(current_time())
-    if is_running and plan.edit.changes_config:
-        needs_restart = plan.edit.hooks or plan.edit.shared_hooks
-        step = "restart it" if needs_restart else "send it SIGHUP"
-        yield f"The running daemon keeps rotating {name} until you {step}."

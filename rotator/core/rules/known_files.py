@@ -66,14 +66,20 @@ def has_overwritten_key(snapshot: Snapshot, file: ObservedFile) -> bool:
     )
 
 
+def format_remove_command(path: str) -> str:
+    """Return the quoted command that removes a file from the configuration, with its hook."""
+    return f"`rotator remove {shlex.quote(path)}`"
+
+
 def format_file_problem(path: str, problem: str) -> str:
     """Return why a file of `files` cannot be read or written, with the next step."""
+    remove = f"If its application is gone, run {format_remove_command(path)}."
     if problem == FILE_MISSING:
         return (
-            f"{path} {problem}. If it has moved, run `rotator add` with its new path. Otherwise, "
-            "restore the file, or remove it from `files`."
+            f"{path} {problem}. If it has moved, run `rotator add` with its new path. {remove} "
+            "Otherwise, restore the file."
         )
-    return f"{path} {problem}. Fix the file, or remove it from `files`."
+    return f"{path} {problem}. Fix the file. {remove}"
 
 
 def describe_unusable_file(snapshot: Snapshot, file: ObservedFile) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path, PurePath
 
 from rotator.config.editor import describe_hook, render_hook_label
 from rotator.config.targets import HookTable
+from rotator.core.rules.known_files import format_remove_command
 from rotator.regular_files import is_gone
 from rotator.services.add.model import FileMove, HookMove, TargetPlan
 
@@ -97,7 +98,7 @@ def list_move_warnings(plan: TargetPlan, listed: Sequence[str]) -> Iterator[str]
         if file not in replaced and is_gone(file):
             yield (
                 f"{plan.name} also lists {file}, which is gone: if it has moved, run `rotator add` "
-                "with its new path, and otherwise remove it and its hook from the configuration"
+                f"with its new path, and otherwise run {format_remove_command(file)}"
             )
     commands = [*plan.other_hooks, *([plan.hook.hook.command] if plan.hook else [])]
     for move, command in product(plan.file_moves, commands):

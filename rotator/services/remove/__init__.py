@@ -1,1 +1,1 @@
-"""`rotator remove`: removes a target from the configuration, and decides about its keys."""
+"""`rotator remove`: removes a file or a target from the configuration, and decides about its keys."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from rotator.config import Config, editor, toml_edit
-from rotator.services.add.config_edit import parse_edited, refuse_uneditable
+from rotator.services.add.config_edit import refuse_uneditable
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigRemoval:
-    """The configuration without a target.
+    """What the configuration loses with a target.
 
     Attributes:
         has_target: whether the configuration had the target, and not only its hooks.
@@ -18,22 +18,16 @@ class ConfigRemoval:
         shared_hooks: a description of each hook that stays, because it names other targets too.
     """
 
-    text: str
     has_target: bool
     hooks: tuple[str, ...]
     shared_hooks: tuple[str, ...]
 
-    @property
-    def changes_config(self) -> bool:
-        """Whether the configuration file changes."""
-        return self.has_target or bool(self.hooks or self.shared_hooks)
 
-
-def remove_from_config(config: Config, text: str, name: str) -> ConfigRemoval:
-    """Return the configuration without a target and its hooks. No file is changed.
+def remove_from_config(config: Config, text: str, name: str) -> tuple[str, ConfigRemoval]:
+    """Return the text without a target and its hooks, and the changes. No file is changed.
 
     Raises:
-        AddRefusedError: the text cannot be edited, or the result would be invalid.
+        AddRefusedError: the text cannot be edited.
     """
     hooks = {index: hook for index, hook in enumerate(config.hooks) if name in hook.targets}
     own = [index for index, hook in hooks.items() if set(hook.targets) == {name}]
@@ -47,9 +41,7 @@ def remove_from_config(config: Config, text: str, name: str) -> ConfigRemoval:
                 text = editor.remove_hook_target(text, index, hook.targets, name)
         if name in names:
             text = editor.remove_target(text, names.index(name))
-    parse_edited(config, text)
-    return ConfigRemoval(
-        text,
+    return text, ConfigRemoval(
         has_target=name in names,
         hooks=tuple(editor.describe_hook(hooks[index]) for index in own),
         shared_hooks=tuple(

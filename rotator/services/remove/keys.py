@@ -20,6 +20,7 @@ from rotator.core.target import NOTIFY_HOOK, HookEvent, Target
 from rotator.engine.context import Context
 from rotator.engine.observation.secret_fields import find_unmanaged_refs
 from rotator.regular_files import is_gone
+from rotator.services.add.key_files import find_same_file
 
 
 class KeyFate(Enum):
@@ -175,8 +176,16 @@ def _describe_other_users(context: Context, snapshot: Snapshot, entry: TrackedKe
             other.name
             for other in index.all_targets()
             if other.name != target.name
-            if any(
-                entry.value_sha256 in context.files.inspect(path).digests for path in other.files
-            )
+            if any(_has_copy(context, snapshot, path, entry) for path in other.files)
         )
     return f"it is also used by {format_names(sorted(users))}" if users else ""
+
+
+def _has_copy(context: Context, snapshot: Snapshot, path: str, entry: TrackedKey) -> bool:
+    """Return whether another target's file has a key for that other target's sake.
+
+    A file that both targets list has one key of each, unless the key is the only one in the file.
+    """
+    digests = context.files.inspect(path).digests
+    has_key_of_each = len(digests) > 1 and find_same_file(path, snapshot.file_settings.files)
+    return entry.value_sha256 in digests and not has_key_of_each

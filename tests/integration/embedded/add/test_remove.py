@@ -10,6 +10,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.clock import shift_system_clock
+from tests.support.customers import GROUP
 from tests.support.stand import FIELD
 
 RESTART = "test ! -e broken"
@@ -145,15 +146,17 @@ def test_a_hook_that_names_other_targets_too_only_loses_the_name(user):
     ("arguments", "advice"),
     [
         (["biling", "--yes"], "billing"),
-        (["team/ann", "--yes"], "rotator customer end team/ann"),
-        (["../billing/.env", "--yes"], "run `rotator remove billing`"),
-        ([".env", "--yes"], "run `rotator remove billing`"),
-        (["../billing/", "--yes"], "is a path"),
+        (["customers/ann", "--yes"], "rotator customer end customers/ann"),
+        ([".env", "--revoke", "--yes"], "run `rotator remove billing --revoke`"),
+        ([".env"], "add --yes"),
+        (["../billing/", "--yes"], "is a directory: run `rotator remove /"),
+        (["../shop/.env", "--yes"], "neither a target's name nor in a target's `files`"),
         (["billing", "--revoke"], "add --yes"),
     ],
 )
 def test_a_refused_removal_changes_nothing(user, arguments, advice):
     user.add(user.env)
+    user.config.write_text(user.config.read_text() + GROUP)
     before = user.config.read_text()
 
     assert advice in user.run("remove", *arguments, code=2)
