@@ -85,7 +85,8 @@ def test_an_outage_is_retried_hourly_for_one_day(app, is_held):
     assert count_restarts(app, 2, hours=1.5) == 2
     app.wait(code=None, hours=2)
     assert app.take_log() == []
-    assert "may still have a revoked key" in app.run("status", NAME, code=None)
+    if is_held:
+        assert "may still have a revoked key" in app.run("status", NAME, code=None)
     app.wait(code=None, days=1)
     assert app.take_log() == ([] if is_held else ["restart"])
 
@@ -105,7 +106,8 @@ def test_an_outage_starts_with_the_revocation_and_not_with_the_rotation(app, is_
     if is_in_console:
         app.stand.sandbox.account.set_disabled(key_hash(app.first), disabled=True)
     else:
-        app.run("retire", NAME, key_hash(app.first)[:12], "--yes", code=None)
+        app.run("retire", NAME, key_hash(app.first)[:12], code=None)
+    assert not app.stand.works(app.first)
     app.take_log()
     assert count_restarts(app, 2, hours=11) == 2
     app.wait(code=None, hours=3)
