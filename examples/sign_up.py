@@ -33,7 +33,7 @@ vault = httpx.AsyncClient(
 rotator = httpx.AsyncClient(
     base_url=os.environ.get("ROTATOR_URL", "http://127.0.0.1:9464"),
     headers={"Authorization": f"Bearer {os.environ.get('ALLOWANCES_TOKEN')}"},
-    timeout=0.5,
+    timeout=httpx.Timeout(5, connect=0.5),  # rotator waits up to 3 seconds for a change
 )
 openrouter = httpx.AsyncClient(
     base_url=os.environ.get("OPENROUTER_URL", "https://openrouter.ai/api/v1"), timeout=60
@@ -141,6 +141,7 @@ async def save(customer: Customer, plan: str, **settings: str) -> None:
         change["options"] = {"cas": current["current_version"]}
     customer.plan = plan
     customer.list_version = answer.json()["data"]["version"]
+    await read_status(customer)  # This makes rotator apply the write now.
 
 
 async def read_key(customer: Customer) -> str:
@@ -162,7 +163,8 @@ async def read_status(customer: Customer) -> dict[str, Any]:
     the result has only `pending`.
     """
     with suppress(httpx.HTTPError):
-        answer = await rotator.get(f"/allowances/customers/{customer.id}")
+        query = {"list_version": customer.list_version}
+        answer = await rotator.get(f"/allowances/customers/{customer.id}", params=query)
         if answer.headers.get("Content-Type") != "application/json":  # even a 404 has JSON
             log.error("rotator responded with %d: %s", answer.status_code, answer.text)
             return {}

@@ -40,12 +40,12 @@ save() {
     version=$(printf %s "$written" | jq .data.version)
 }
 
-# Waits until the daemon has read our write and the key works. Fails with the daemon's message.
+# Makes the daemon apply our write, and waits until the key works. Fails with the daemon's message.
 ask_rotator() {
     for _ in $(seq 120); do
         response=$(printf 'Authorization: Bearer %s' "$ALLOWANCES_TOKEN" |
                    curl --silent --show-error --max-time 5 --write-out '%{http_code}' -H @- \
-                        "${ROTATOR_URL:-http://127.0.0.1:9464}/allowances/customers/$name") ||
+                        "${ROTATOR_URL:-http://127.0.0.1:9464}/allowances/customers/$name?list_version=$version") ||
             fail "the entry is written, but rotator does not respond at ROTATOR_URL"
         status=${response%???}
         [ "$response" != "${status}401" ] || fail "the entry is written, but rotator rejects ALLOWANCES_TOKEN"

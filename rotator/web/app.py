@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from hmac import compare_digest
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl
 
-from rotator.core.formatting import format_timestamp
 from rotator.core.reasons import Severity
+from rotator.core.target import CustomerRef, parse_customer_ref
 from rotator.daemon.controller.state import DaemonState
 from rotator.errors import ConfigurationError, ServiceError
 from rotator.network.urls import is_ip_address
 from rotator.secret import Secret
+from rotator.web.allowance import describe_allowance
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.customer_status import get_customer_status
 from rotator.web.overview import OverviewCache
@@ -45,6 +47,11 @@ _PAGE_HEADERS = {
 
 _MAX_QUERY_PARAMETERS = 10
 
+_LIST_VERSION = re.compile(r"[0-9]{1,20}")
+
+WakeDaemon = Callable[[CustomerRef, int], bool]
+"""Starts to apply a version of a customer's entry, and returns whether the result is pending."""
+
 
 @dataclass(frozen=True, slots=True)
 class WebRequest:
@@ -67,11 +74,18 @@ class WebRequest:
 
 @dataclass(frozen=True, slots=True)
 class WebResponse:
-    """An HTTP response. `headers` adds to or overrides the default headers."""
+    """An HTTP response.
+
+    Attributes:
+        headers: adds to or overrides the default headers.
+        is_provisional: whether the daemon is still working on the result, so that the server
+            should ask again for a short time before it sends this response.
+    """
 
     status: int
     body: bytes
     headers: dict[str, str] = field(default_factory=dict)
+    is_provisional: bool = field(default=False, kw_only=True)
 
     def all_headers(self) -> dict[str, str]:
         """Return the default headers merged with this response's headers and its length."""
@@ -96,6 +110,7 @@ class WebApp:
         host: str,
         page: bool,
         token: Callable[[], Secret] | None = None,
+        wake: WakeDaemon | None = None,
     ) -> None:
         """Create the application.
 
@@ -105,12 +120,14 @@ class WebApp:
             host: the configured listen host, which the status page accepts as a ``Host`` header.
             page: whether the status page is served.
             token: returns the bearer token for ``/allowances/NAME``. None disables that route.
+            wake: is called for an authenticated request to that route with ``list_version``.
         """
         self._state = state
         self._recorder = recorder
         self._host = host.lower()
         self._is_page_enabled = page
         self._read_allowance_token = token
+        self._wake = wake
         self._overview_cache = OverviewCache(state)
         self._metrics: MetricsCollector | None = None
         self._page: StatusPage | None = None
@@ -174,22 +191,33 @@ class WebApp:
         if not compare_digest(presented.sha256(), token.sha256()):
             message = b"send the token of http.allowances: Authorization: Bearer ...\n"
             return WebResponse(401, message, {"WWW-Authenticate": "Bearer"})
-        usage = self._state.budget_usage.get(name)
-        observed_at = self._state.budget_usage_at
-        customer_status = get_customer_status(self._state, name)
+        version = dict(parse_qsl(request.query)).get("list_version")
+        if version is None:
+            return self._build_allowance_response(name, awaits_change=False)
+        if not _LIST_VERSION.fullmatch(version):
+            message = b"list_version must be a whole number: data.version of your write to Vault\n"
+            return WebResponse(400, message)
+        # Wake first, so that a change which finishes in between cannot make an old status final.
+        customer = parse_customer_ref(name)
+        is_pending = bool(customer and self._wake and self._wake(customer, int(version)))
+        response = self._build_allowance_response(name, awaits_change=True)
+        return replace(response, is_provisional=is_pending)
+
+    def _build_allowance_response(self, name: str, *, awaits_change: bool) -> WebResponse:
+        """Return a target's status and figures. `awaits_change` is set if a version was named."""
+        is_listed = self._state.budget_usage_at is not None
+        customer_status = get_customer_status(self._state, name, awaits_change=awaits_change)
         document = customer_status.to_json()
-        if observed_at is None:
-            retry = {"Retry-After": "60"}
-            if customer_status.list_version is None:
-                return WebResponse(503, b"not known yet: try again in a minute\n", retry)
-            # A sign-up needs no spending figures, so it need not wait for the first key listing.
-            return WebResponse(503, json.dumps(document).encode(), retry | _JSON_HEADERS)
-        if usage is not None:
-            unlimited = {"spent": round(usage.spent_this_month, 6), "limit": None, "until": None}
-            allowance = usage.allowance.to_json() if usage.allowance is not None else unlimited
-            document = {"at": format_timestamp(observed_at), **allowance, **document}
-        status = 200 if usage is not None else 404
-        return WebResponse(status, json.dumps(document).encode(), _JSON_HEADERS)
+        allowance = describe_allowance(self._state, name) if is_listed or awaits_change else None
+        if allowance is not None:
+            return WebResponse(200, json.dumps(allowance | document).encode(), _JSON_HEADERS)
+        if is_listed:
+            return WebResponse(404, json.dumps(document).encode(), _JSON_HEADERS)
+        retry = {"Retry-After": "60"}
+        if customer_status.list_version is None:
+            return WebResponse(503, b"not known yet: try again in a minute\n", retry)
+        # A sign-up needs no spending figures, so it need not wait for the first key listing.
+        return WebResponse(503, json.dumps(document).encode(), retry | _JSON_HEADERS)
 
     def _serve_page_or_asset(self, request: WebRequest) -> WebResponse:
         """Return the response with the status page, its stylesheet or an icon, or else a 404.

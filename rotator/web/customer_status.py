@@ -11,6 +11,7 @@ from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState, CustomerRef, parse_customer_ref
 from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.target_registry import SettingsState
 from rotator.engine.customers.customer_list import CustomerList
 from rotator.engine.customers.registry import find_customer_list
 
@@ -42,16 +43,17 @@ class CustomerStatus:
         }
 
 
-def get_customer_status(state: DaemonState, name: str) -> CustomerStatus:
-    """Return the status of the customer or target with this name, from the daemon's memory."""
-    if (customer := parse_customer_ref(name)) is not None:
-        lists = tuple(
-            customer_list
-            for customer_list in state.customer_lists
-            if customer_list.group.name == customer.group
-        )
-        if lists:
-            return _get_listed_status(state, customer, lists)
+def get_customer_status(
+    state: DaemonState, name: str, *, awaits_change: bool = False
+) -> CustomerStatus:
+    """Return the status of the customer or target with this name, from the daemon's memory.
+
+    Args:
+        awaits_change: report changed settings as pending until the keys were seen to match them.
+    """
+    customer = parse_customer_ref(name)
+    if customer is not None and (lists := state.find_customer_lists(customer.group)):
+        return _get_listed_status(state, customer, lists, awaits_change=awaits_change)
     if (entry := state.registry.get(name)) is None:
         return CustomerStatus(Finding(Reason.UNKNOWN_CUSTOMER))
     report = state.registry.report(name)
@@ -60,7 +62,11 @@ def get_customer_status(state: DaemonState, name: str) -> CustomerStatus:
 
 
 def _get_listed_status(
-    state: DaemonState, customer: CustomerRef, lists: tuple[CustomerList, ...]
+    state: DaemonState,
+    customer: CustomerRef,
+    lists: tuple[CustomerList, ...],
+    *,
+    awaits_change: bool,
 ) -> CustomerStatus:
     """Return a customer's status from the group's lists and the customer's last reconcile."""
     customer_id = customer.customer_id
@@ -80,7 +86,14 @@ def _get_listed_status(
     report = next((report for report in reports if report.target.is_configured), None)
     status = replace(report.status, target=target) if report is not None else TargetStatus(target)
     is_outdated = report is not None and not state.registry.is_current(report.target)
-    problem = problem or find_key_problem(status, is_outdated=is_outdated)
+    is_pending = (
+        awaits_change
+        and report is not None
+        and state.registry.get_settings_state(report.target.name) is SettingsState.CHANGED
+    )
+    problem = problem or find_key_problem(status, is_outdated=is_outdated or is_pending)
+    if problem is None and is_pending:
+        problem = Finding(Reason.BEING_CREATED)
     is_overridden = customer_id in customer_list.sync_result.overridden_by_plan
     if problem is None and (is_overridden or group.is_reduced_by_cap(settings)):
         problem = Finding(Reason.ENTRY_OVERRIDDEN)

@@ -8,7 +8,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from rotator.config import HttpConfig
@@ -16,7 +16,7 @@ from rotator.config.parsers import is_loopback
 from rotator.daemon.controller.state import DaemonState
 from rotator.errors import AddressUnavailableError
 from rotator.secret import Secret
-from rotator.web.app import WebApp, WebRequest
+from rotator.web.app import WakeDaemon, WebApp, WebRequest, WebResponse
 from rotator.web.audit_recorder import AuditRecorder
 
 _log = logging.getLogger(__name__)
@@ -27,6 +27,11 @@ MAX_CONNECTION_SECONDS = 15.0
 MAX_CONNECTIONS = 64
 """The maximum number of connections. A new connection beyond that aborts the oldest."""
 
+MAX_WAIT_SECONDS = 3.0
+"""How long a request waits for a provisional response to become final."""
+
+_WAIT_POLL_SECONDS = 0.02
+
 
 @contextmanager
 def serve(
@@ -34,6 +39,8 @@ def serve(
     recorder: AuditRecorder,
     http: HttpConfig | None,
     token: Callable[[], Secret] | None = None,
+    *,
+    wake: WakeDaemon | None = None,
 ) -> Iterator[None]:
     """Serve the HTTP endpoints inside the block.
 
@@ -42,6 +49,7 @@ def serve(
         recorder: provides recent audit events and their counts.
         http: the ``[http]`` settings. If None, no server is started.
         token: returns the bearer token for ``/allowances/NAME``. None disables that route.
+        wake: makes the daemon apply the version of a customer list that such a request names.
 
     Raises:
         AddressUnavailableError: the address is in use, or does not belong to this machine.
@@ -50,7 +58,9 @@ def serve(
         yield
         return
     host = http.listen.host
-    app = WebApp(state, recorder, host=host, page=http.page or is_loopback(host), token=token)
+    app = WebApp(
+        state, recorder, host=host, page=http.page or is_loopback(host), token=token, wake=wake
+    )
     with open_listener(host, http.listen.port) as listener, run_server_thread(app, listener):
         address = listener.getsockname()
         _log.info("serving HTTP", extra={"address": f"{address[0]}:{address[1]}"})
@@ -104,21 +114,39 @@ def _build_limited_protocol() -> type[asyncio.Protocol]:
     """
     from uvicorn.protocols.http.h11_impl import H11Protocol
 
-    recent_transports: deque[asyncio.Transport] = deque(maxlen=MAX_CONNECTIONS)
+    open_transports: deque[asyncio.Transport] = deque()
 
     class LimitedProtocol(H11Protocol):
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
             super().connection_made(transport)
-            if len(recent_transports) == MAX_CONNECTIONS:
-                recent_transports[0].abort()
-            recent_transports.append(transport)
+            if len(open_transports) == MAX_CONNECTIONS:
+                open_transports.popleft().abort()
+            open_transports.append(transport)
             asyncio.get_running_loop().call_later(MAX_CONNECTION_SECONDS, transport.abort)
+
+        def connection_lost(self, exc: Exception | None) -> None:
+            with suppress(ValueError):  # It was aborted as the oldest.
+                open_transports.remove(self.transport)
+            super().connection_lost(exc)
 
     return LimitedProtocol
 
 
 def _to_asgi_app(app: WebApp) -> Any:
     """Return an ASGI application for a `WebApp` that closes each connection after one response."""
+    # Waiting requests must leave room for other connections, such as a liveness probe.
+    waiting_places = asyncio.Semaphore(MAX_CONNECTIONS // 2)
+
+    async def await_final_response(request: WebRequest) -> WebResponse:
+        response = app.respond(request)
+        if not response.is_provisional or waiting_places.locked():
+            return response
+        with suppress(TimeoutError):
+            async with waiting_places, asyncio.timeout(MAX_WAIT_SECONDS):
+                while response.is_provisional:
+                    await asyncio.sleep(_WAIT_POLL_SECONDS)
+                    response = app.respond(request)
+        return response
 
     async def respond(scope: Any, receive: Any, send: Any) -> None:
         del receive  # no route reads a request body
@@ -128,7 +156,7 @@ def _to_asgi_app(app: WebApp) -> Any:
             values = [value for name, value in scope["headers"] if name == wanted]
             return values[0].decode("latin-1") if len(values) == 1 else ""
 
-        response = app.respond(
+        response = await await_final_response(
             WebRequest(
                 method=scope["method"],
                 path=scope["path"],

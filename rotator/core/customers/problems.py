@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from rotator.core.customers.roster import SyncResult
-from rotator.core.model.actions import Finding
+from rotator.core.model.actions import Finding, Plan
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import find_manual_suspension
+from rotator.core.spending.limits import plan_limits
 from rotator.core.target import AccessState
 
 
@@ -28,6 +30,23 @@ def find_entry_problems(sync_results: Collection[SyncResult]) -> dict[str, Findi
         for customer_id in result.deferred_stops
     }
     return refused | deferred
+
+
+def are_settings_applied(snapshot: Snapshot | None, plan: Plan | None) -> bool:
+    """Return whether a reconcile's last snapshot and plan show that the settings are in effect.
+
+    The ledger does not record a key's limit, so an active customer's keys must have been observed.
+    """
+    if snapshot is None or plan is None or snapshot.observed_ledger.ledger is None:
+        return False
+    if plan.action is not None or plan.needs or plan.reason is Reason.CLAIMED:
+        return False
+    failure = snapshot.ledger.failure
+    if snapshot.target.access is not AccessState.ACTIVE:
+        return failure is None
+    if failure is not None and failure.reason is Reason.LIMIT_NOT_SET:
+        return False
+    return snapshot.are_all_keys_observed() and plan_limits(snapshot) is None
 
 
 def find_key_problem(status: TargetStatus, *, is_outdated: bool = False) -> Finding | None:

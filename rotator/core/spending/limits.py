@@ -361,7 +361,7 @@ def should_deactivate_for_limit(snapshot: Snapshot) -> bool:
     """Return whether `over_limit = "disable"` requires the served key to be disabled now.
 
     Deactivating needs a key listing which shows that the limit is reached. Reactivating needs
-    either a reset of the limit, or a listing that covers all of the target's keys and shows budget
+    either a reset of the limit, or an observation of all of the target's keys that shows budget
     left, so that missing data never re-enables a key.
     """
     ledger = snapshot.ledger
@@ -376,8 +376,7 @@ def should_deactivate_for_limit(snapshot: Snapshot) -> bool:
         return snapshot.listing is not None and budget.rejects_requests()
     if deactivation.at < get_limit_period_start(budget.limit.reset, snapshot.earliest_now):
         return False
-    are_all_observed = snapshot.are_all_keys_observed()
-    return budget.rejects_requests() or snapshot.listing is None or not are_all_observed
+    return budget.rejects_requests() or not snapshot.are_all_keys_observed()
 
 
 def plan_limits(snapshot: Snapshot) -> Plan | None:

@@ -80,14 +80,13 @@ class BudgetUsage:
 
 
 def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
-    """Compute a target's budget usage from the snapshot's key listing.
+    """Compute a target's budget usage from the snapshot's key listing or key lookups.
 
     `spent_this_month` is left at 0 for the caller to fill in.
     """
-    listing, budget = snapshot.listing, get_effective_budget(snapshot)
-    assert listing is not None
+    budget = get_effective_budget(snapshot)
     served = snapshot.ledger.served
-    key = listing.keys.get(served.hash) if served is not None else None
+    key = snapshot.find_key(served.hash) if served is not None else None
     remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
     if key is not None and key.limit is not None:
         remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))

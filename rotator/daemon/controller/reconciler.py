@@ -12,6 +12,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import AccessState, Target
 from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.target_registry import SettingsState
 from rotator.daemon.controller.timers import TimerScheduler
 from rotator.daemon.controller.workers import WorkerPool
 from rotator.engine.observation.key_listing import AccountListing
@@ -23,6 +24,9 @@ _log = logging.getLogger("rotator.daemon.reconciler")
 
 _PROVIDER_ONLY_STATES = frozenset({TargetState.REFUSED, TargetState.OVER_LIMIT})
 """States that only a request to OpenRouter reveals, because the ledger does not record them."""
+
+_MAX_LOOKUP_PASSES = 4
+"""Enough to enable a customer's keys, set the limits of a served and an old key, and see the result."""
 
 
 class Reconciler:
@@ -90,6 +94,21 @@ class Reconciler:
             on_done=partial(state.registry.clear_queued, name),
         )
 
+    def enqueue_with_key_lookups(self, name: str, on_done: Callable[[], object]) -> None:
+        """Queue an urgent reconcile that looks a customer's keys up, instead of awaiting a listing."""
+
+        def work() -> None:
+            # An action discards the lookups, so each further limit, and the result, takes a pass.
+            for _ in range(_MAX_LOOKUP_PASSES):
+                if self._state.registry.get_settings_state(name) is SettingsState.APPLIED:
+                    return
+                self._reconcile_target(name, None, look_up_keys=True)
+                report = self._state.registry.report(name)
+                if report is None or not report.executed_actions:
+                    return
+
+        self._workers.submit(name, work, urgent=True, on_done=on_done)
+
     def map_targets(
         self,
         work: Callable[[Target], ReconcileReport],
@@ -140,12 +159,14 @@ class Reconciler:
         if delay < heartbeat:  # otherwise a heartbeat queues the target
             self._scheduler.run_after(delay, self.enqueue_due, f"target {target.name}")
 
-    def _reconcile_target(self, name: str, listing: AccountListing | None) -> None:
+    def _reconcile_target(
+        self, name: str, listing: AccountListing | None, *, look_up_keys: bool = False
+    ) -> None:
         """Reconcile a queued target and record the report, unless the target has been removed.
 
         Nothing is done during a shutdown. Without `listing`, a target whose served key is invalid
         uses the daemon's last listing, and a target whose key was last rejected has that key looked
-        up.
+        up. With `look_up_keys`, all of its keys are looked up.
         """
         # Read the entry now, because the settings or the request may have changed in the queue.
         entry, context = self._state.registry.get(name), self._state.context
@@ -160,8 +181,10 @@ class Reconciler:
             observation = None
             if listing is not None:
                 observation = observe_with_listing(context, target, request, listing)
-            elif self._was_rejected(name):
-                observation = observe_with_served_key(context, target, request)
+            elif look_up_keys or self._was_rejected(name):
+                observation = observe_with_served_key(
+                    context, target, request, with_old_keys=look_up_keys
+                )
             return reconcile(
                 context,
                 target,

@@ -113,6 +113,14 @@ class DaemonState:
         """Return whether the daemon is connected, has no Vault outage, and is not stopping."""
         return self.context is not None and self.outage is None and not self.stop.is_set()
 
+    def find_customer_lists(self, group: str) -> tuple[CustomerList, ...]:
+        """Return the customer lists of a group that have been read."""
+        return tuple(
+            customer_list
+            for customer_list in self.customer_lists
+            if customer_list.group.name == group
+        )
+
     def current_outage(self) -> Outage | None:
         """Return the Vault outage, or None. Failing to reach Vault at startup counts as one too."""
         is_connecting = self.context is None and isinstance(self.startup_error, ServiceError)

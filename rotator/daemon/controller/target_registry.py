@@ -5,9 +5,11 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from enum import Enum, auto
 
+from rotator.core.customers.problems import are_settings_applied
 from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import RollBackKey, RotateKey
 from rotator.core.model.request import OperatorRequest
@@ -22,6 +24,17 @@ _REQUEST_PENDING_REASONS = frozenset({Reason.CLAIMED, Reason.BACKING_OFF})
 """Reasons for which a plan without an action only postpones a requested rotation."""
 
 
+class SettingsState(Enum):
+    """What the daemon knows about the effect of a customer's current settings."""
+
+    UNCHECKED = auto()
+    """The customer is new to this process."""
+    CHANGED = auto()
+    """The settings have changed, and the keys may still have the previous settings."""
+    APPLIED = auto()
+    """A reconcile has seen that the keys match the settings."""
+
+
 @dataclass(slots=True)
 class RegistryEntry:
     """The scheduling state of one target. Only modified under the registry's lock.
@@ -32,6 +45,7 @@ class RegistryEntry:
         queued: whether a reconcile from `Reconciler.enqueue` is waiting or running. The resync's
             tasks do not set this flag.
         request: a requested rotation (SIGUSR1) that is not finished yet, or None.
+        settings_state: whether a customer's keys were seen to match the current settings.
     """
 
     target: Target
@@ -39,6 +53,7 @@ class RegistryEntry:
     report: ReconcileReport | None = None
     queued: bool = False
     request: OperatorRequest | None = None
+    settings_state: SettingsState = field(default=SettingsState.UNCHECKED, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +106,8 @@ class TargetRegistry:
                     entry = RegistryEntry(target, queued=entry.queued, request=entry.request)
                 entry.target = target
                 self._entries[name] = entry
+            for name in changed:
+                self._entries[name].settings_state = SettingsState.CHANGED
             return TargetSetDiff(
                 tuple(sorted(new.keys() - old.keys())),
                 tuple(sorted(old.keys() - new.keys())),
@@ -121,6 +138,12 @@ class TargetRegistry:
         with self._lock:
             entry = self._entries.get(target.name)
             return entry is not None and entry.target == target
+
+    def get_settings_state(self, name: str) -> SettingsState:
+        """Return whether a customer's keys were seen to match the current settings."""
+        with self._lock:
+            entry = self._entries.get(name)
+            return entry.settings_state if entry is not None else SettingsState.UNCHECKED
 
     def reports(self, *, include_removed: bool = False) -> dict[str, ReconcileReport]:
         """Return the last report of each target that has one, by name."""
@@ -230,6 +253,13 @@ class TargetRegistry:
                 return None
             _log_external_rotation(entry.report, report)
             entry.report, entry.wake_at = report, report.wake_at
+            if (
+                entry.settings_state is not SettingsState.APPLIED
+                and target.is_customer
+                and entry.target == report.target
+                and are_settings_applied(report.snapshot, report.plan)
+            ):
+                entry.settings_state = SettingsState.APPLIED
             if entry.wake_at is not None and entry.wake_at <= report.finished_at:
                 entry.wake_at = report.finished_at + min_delay
             if entry.target != target:

@@ -7,7 +7,7 @@ first to see a change writes the accepted settings, and the others read them.
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import product
 from typing import Any
@@ -105,22 +105,27 @@ class CustomerRegistry:
                 if key in groups_by_key
             }
 
-    def sync(self, context: Context) -> bool:
+    def sync(self, context: Context, paths: Collection[str] | None = None) -> bool:
         """Sync all lists, and return whether any has changed since the last successful call.
 
         That includes changes that `refresh_target` found. A list that cannot be read keeps its
         cached state, and the other lists are synced before the error is raised.
+
+        Args:
+            paths: the only lists to sync, or None for all.
 
         Raises:
             ServiceError: a request failed, or a roster is unusable.
             AuditUnavailableError: the audit trail cannot be written.
         """
         with self._lock:
-            self._sync_groups(context, self._groups)
+            self._sync_groups(context, self._groups, paths)
             changed, self._changed = self._changed, False
             return changed
 
-    def _sync_groups(self, context: Context, groups: Iterable[Group]) -> None:
+    def _sync_groups(
+        self, context: Context, groups: Iterable[Group], paths: Collection[str] | None = None
+    ) -> None:
         """Update the cache for each outdated list of these groups. The caller holds `_lock`.
 
         A writable registry also writes the rosters. Any difference sets `_changed`.
@@ -131,6 +136,8 @@ class CustomerRegistry:
         first_error: ServiceError | None = None
         for group in groups:
             for path in group.members:
+                if paths is not None and path not in paths:
+                    continue
                 cached = self._lists.get((group.name, path))
                 try:
                     if cached is not None and cached.is_current(context.secrets.metadata(path)):

@@ -241,16 +241,25 @@ def observe_with_listing(
 
 
 def observe_with_served_key(
-    context: Context, target: Target, request: OperatorRequest | None
+    context: Context,
+    target: Target,
+    request: OperatorRequest | None,
+    *,
+    with_old_keys: bool = False,
 ) -> Observation | None:
     """Observe a target and look up its served key, which a reconcile otherwise assumes to work.
 
     Returns None if that fails. `reconcile` then observes the target without the lookup.
+
+    Args:
+        with_old_keys: look up the old keys too, so that the planner can check the keys' limits.
     """
     try:
         observation = observe(context, target, request=request)
         if (served := observation.snapshot.served) is not None:
-            look_up_key(context, observation, served.hash)
+            ledger = observation.snapshot.ledger
+            for key in ledger.list_tracked_keys() if with_old_keys else (served,):
+                look_up_key(context, observation, key.hash)
     except ServiceError:
         return None
     return observation

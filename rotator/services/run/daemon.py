@@ -67,7 +67,9 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
                 runtime, stop, load=loader.reload, loaded=loader.on_reload, audit=recorder
             )
             notifications = _start_notifications(runtime, daemon)
-            with serve(daemon.state, recorder, config.http, _allowances_token_reader(runtime)):
+            token = _allowances_token_reader(runtime)
+            wake = daemon.customer_wakeup.request
+            with serve(daemon.state, recorder, config.http, token, wake=wake):
                 supervise(daemon, signals)
             if notifications is not None:
                 notifications.finish()

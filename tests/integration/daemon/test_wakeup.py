@@ -1,0 +1,208 @@
+"""``/allowances?list_version=N`` makes the daemon apply a backend's write without any poll."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import httpx
+import pytest
+
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.secret import Secret
+from rotator.web.app import WebApp
+from rotator.web.audit_recorder import AuditRecorder
+from rotator.web.server import MAX_CONNECTIONS, open_listener, run_server_thread
+from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.stand import CALM, PATIENT, eventually
+
+pytestmark = pytest.mark.usefixtures("fixed_date")
+
+GROUP = """
+[[group]]
+name = "customers"
+members = ["secret/earlier-customers", "secret/customers"]
+secret = "secret/customer-keys/{{member}}"
+max_ended = 3
+{settings}
+[group.plan.free]
+limit = 2
+[group.plan.pro]
+limit = 50
+"""
+
+
+class Backend:
+    def __init__(self, stand, daemon, client):
+        self.stand = stand
+        self.daemon = daemon
+        self.client = client
+
+    def write(self, entries, path="customers"):
+        headers = {
+            "X-Vault-Token": self.stand.sandbox.vault_token,
+            "Content-Type": "application/merge-patch+json",
+        }
+        url = f"{self.stand.sandbox.vault_url}/v1/secret/data/{path}"
+        return self.client.patch(url, headers=headers, json={"data": entries}).json()["data"][
+            "version"
+        ]
+
+    def ask(self, customer, version, token="token"):
+        url = f"/allowances/customers/{customer}?list_version={version}"
+        return self.client.get(url, headers={"Authorization": f"Bearer {token}"})
+
+    def change(self, customer, **settings):
+        return self.ask(customer, self.write({customer: settings})).json()
+
+    def keys(self, field):
+        return [key[field] for key in self.stand.issued().values()]
+
+    def watch(self, path, seconds=0.0):
+        """Delay the reads of a path, and return a function that counts them."""
+        faults = self.stand.sandbox.faults
+        fault = faults.add(
+            Fault(
+                kind=FaultKind.LATENCY,
+                method="GET",
+                path=path,
+                count=None,
+                seconds=seconds,
+                effect=True,
+            )
+        )
+        return lambda: faults.hits(fault)
+
+
+@pytest.fixture
+def start(stand, monkeypatch):
+    """Start a daemon whose timers never fire, so that only a request can cause a change."""
+    for name, value in stand.environment.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr("rotator.daemon.loop.Daemon._schedule_periodic_jobs", lambda _: None)
+    monkeypatch.setattr("rotator.web.server.MAX_WAIT_SECONDS", 60)
+    monkeypatch.setattr("rotator.web.server.MAX_CONNECTION_SECONDS", 120)
+
+    @contextmanager
+    def start_daemon(settings=""):
+        stand.write([], policy=CALM, more=GROUP.format(settings=settings), **PATIENT)
+        with running(stand) as daemon, open_listener("127.0.0.1", 0) as listener:
+            wait_until_resynced(daemon)
+            state = daemon.state
+            recorder = AuditRecorder(state.context.audit, state.clock)
+            app = WebApp(
+                state,
+                recorder,
+                host="",
+                page=False,
+                token=lambda: Secret("token"),
+                wake=daemon.customer_wakeup.request,
+            )
+            url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+            with (
+                run_server_thread(app, listener),
+                httpx.Client(base_url=url, timeout=120) as client,
+            ):
+                yield Backend(stand, daemon, client)
+
+    return start_daemon
+
+
+@pytest.fixture
+def backend(start):
+    with start() as backend:
+        yield backend
+
+
+@pytest.mark.parametrize("settings", ["", 'key = { over_limit = "disable" }'])
+def test_one_request_returns_the_result_of_a_sign_up_an_upgrade_and_a_suspension(
+    stand, start, settings
+):
+    with start(settings) as backend:
+        status = backend.change("acme", plan="free")
+        assert (status["problem"], status["spent"], status["limit"]) == (None, 0, 2)
+        (key,) = backend.keys("hash")
+        stand.sandbox.account.spend(key, 2)
+        backend.daemon._account_watcher._run_resync()
+        assert backend.keys("disabled") == [bool(settings)]
+        listings = backend.watch("/api/v1/keys")
+
+        status = backend.change("acme", plan="pro")
+        assert (status["problem"], status["spent"], status["limit"]) == (None, 2, 50)
+        assert (backend.keys("limit"), backend.keys("disabled")) == ([50], [False])
+        assert backend.change("acme", state="suspended")["state"] == "suspended"
+        assert backend.keys("disabled") == [True]
+        assert backend.change("acme", state="active")["problem"] is None
+        assert backend.keys("disabled") == [False]
+        assert listings() == 0
+
+
+def test_an_upgrade_reaches_an_old_key_even_if_a_poll_read_the_list_first(stand, backend):
+    backend.change("acme", plan="free")
+    assert stand.call("rotate", "acme").exit_code == 0
+    version = backend.write({"acme": {"plan": "pro"}})
+    backend.daemon._poll_customers()
+    assert backend.ask("acme", version).json()["limit"] == 50
+    assert backend.keys("limit") == [50, 50]
+
+
+def test_a_safeguard_still_defers_a_stop(backend):
+    customers = ("acme", "beta", "cell", "dent")
+    for customer in customers:
+        backend.change(customer)
+    reasons = [
+        backend.change(customer, state="ended")["problem"]["reason"] for customer in customers
+    ]
+    assert reasons == ["ended", "ended", "ended", "stop_deferred"]
+    assert backend.keys("disabled").count(False) == 1
+
+
+def test_a_new_customer_is_found_or_refused_in_any_of_the_lists(backend):
+    backend.change("acme")
+    assert backend.change("beta", plan="Pro")["problem"]["reason"] == "entry_refused"
+    assert backend.ask("cell", backend.write({"cell": {}}, "earlier-customers")).status_code == 200
+
+
+def test_a_limit_that_cannot_be_set_is_not_reported_as_applied_or_retried_early(stand, backend):
+    backend.change("acme", plan="free")
+    fault = stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", method="PATCH", status=400, count=None)
+    )
+    assert backend.change("acme", plan="pro")["problem"]["reason"] == "being_created"
+    assert stand.sandbox.faults.hits(fault) == 1
+
+
+def test_an_unauthenticated_malformed_or_satisfied_request_reads_nothing(backend):
+    known = backend.change("acme")["list_version"]
+    eventually(lambda: not backend.daemon.state.watchdog.activities(), "the daemon is idle")
+    version = backend.write({"acme": {"plan": "pro"}})
+    reads = backend.watch("*")
+    assert backend.ask("acme", version, token="wrong").status_code == 401
+    for malformed in ("undefined", "-1", "1.5", "٣", "9" * 5000):
+        assert backend.ask("acme", malformed).status_code == 400
+    assert backend.ask("acme", known).json()["list_version"] == known
+    backend.daemon.customer_wakeup.job.join(60)
+    assert reads() == 0
+
+
+def test_waiting_requests_share_one_read_and_block_no_other_request(stand, backend):
+    backend.change("acme")
+    version = backend.write({"acme": {"note": "changes no key"}})
+    reads = backend.watch("/v1/secret/metadata/*customers")
+    with ThreadPoolExecutor(6) as pool:
+        with backend.daemon._configure_lock:  # as if Vault were slow
+            waiting = [pool.submit(backend.ask, "acme", version) for _ in range(6)]
+            for _ in range(MAX_CONNECTIONS + 10):
+                assert backend.client.get("/readyz").status_code == 200
+            assert not any(request.done() for request in waiting)
+        assert {request.result().json()["list_version"] for request in waiting} == {version}
+    assert reads() == 1
+
+
+def test_a_version_that_does_not_exist_is_read_once_in_each_pause(backend, monkeypatch):
+    known = backend.change("acme")["list_version"]
+    backend.daemon.customer_wakeup.job.join(60)
+    monkeypatch.setattr("rotator.web.server.MAX_WAIT_SECONDS", 0.03)
+    monkeypatch.setattr("rotator.daemon.customer_wakeup._PAUSE_SECONDS", 600)
+    reads = backend.watch("/v1/secret/metadata/*customers")
+    for version in range(1000, 1010):
+        assert backend.ask("acme", version).json()["list_version"] == known
+    assert eventually(reads, "the list is read") == 1
