@@ -167,6 +167,18 @@ def set_limit(text: str, index: int, amount: float, reset: str) -> str:
     return text
 
 
+def remove_limit(text: str, index: int) -> str:
+    """Return the text without a target's limit and its period. Its other key settings stay."""
+    path = ("target", index, "key")
+    settings = tomllib.loads(text)["target"][index].get("key", {})
+    names = [name for name in ("limit", "limit_reset") if name in settings]
+    if names and len(names) == len(settings):
+        return remove_value(text, path)
+    for name in names:
+        text = remove_value(text, (*path, name))
+    return text
+
+
 def remove_hook_target(text: str, index: int, targets: Sequence[str], name: str) -> str:
     """Return the text without a name in the `targets` of a hook."""
     for position in reversed(range(len(targets))):

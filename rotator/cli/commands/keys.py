@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from datetime import timedelta
+from math import inf
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
+from rotator.cli.common.amounts import Amount, Period, parse_amount, reset_option
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import csv_option, json_option, parse_duration_option
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
@@ -46,7 +47,6 @@ from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limi
 from rotator.core.keys.owner import KeyOwner, KeyRole
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.spending.limits import count_against_limit
-from rotator.core.target import LimitReset
 from rotator.services.account.keys import (
     KeyLimitRequest,
     KeyListEntry,
@@ -343,17 +343,11 @@ def _change_state(session: CliSession, request: KeyStateRequest, *, yes: bool = 
         warn(format_propagation_warning(result.propagation_seconds))
 
 
-def _parse_amount(value: str) -> float | None:
-    """Return a limit in US dollars, or None for ``none``."""
-    if value.lower() == "none":
-        return None
-    with suppress(ValueError):
-        if 0 <= (amount := float(value)) <= MAX_LIMIT_USD:  # also False for NaN
-            return abs(amount)  # not -0.0
-    raise click.BadParameter(
-        f"must be US dollars from 0 to {MAX_LIMIT_USD}, such as 50 or 12.50, or none",
-        param_hint="AMOUNT",
-    )
+def _parse_key_limit(value: str) -> Amount:
+    amount = parse_amount(value)
+    if MAX_LIMIT_USD < amount.dollars < inf:
+        raise click.BadParameter(f"must be at most {MAX_LIMIT_USD} US dollars, or none")
+    return amount
 
 
 # Without `ignore_unknown_options`, click would call a negative amount an unknown option.
@@ -363,38 +357,34 @@ def _parse_amount(value: str) -> float | None:
     context_settings={"ignore_unknown_options": True},
 )
 @click.argument("key", metavar="HASH")
-@click.argument("amount")
-@click.option(
-    "--reset",
-    type=click.Choice(["daily", "weekly", "monthly", "never"]),
-    help="How often the limit resets. By default, the key keeps its period, or else gets a lifetime limit.",
-)
+@click.argument("amount", type=_parse_key_limit)
+@reset_option("the key's current period, or else never")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def set_limit(
     session: CliSession,
     *,
     key: str,
-    amount: str,
-    reset: LimitReset | Literal["never"] | None,
+    amount: Amount,
+    reset: Period | None,
     yes: bool,
 ) -> None:
     """Set the spending limit of a key that no target uses. OpenRouter enforces the limit.
 
     HASH is the key's hash or the start of it, as shown by `rotator keys`. AMOUNT is in US dollars,
-    and `none` removes the limit. What the key has already spent in the period counts. The command
-    needs a configuration, because it records the change in the audit trail.
+    such as 50 or 50/month, and `none` removes the limit. What the key has already spent in the
+    period counts. The command needs a configuration, because it records the change in the audit
+    trail.
 
-    It does not accept a target's keys. Set their `limit` in the configuration.
+    It does not accept a target's keys. For those, use `rotator add --name NAME --limit AMOUNT`.
 
     \b
     Examples:
-      rotator keys limit 3f9a21c07b44 50 --reset monthly
+      rotator keys limit 3f9a21c07b44 50/month
       rotator keys limit 3f9a21c07b44 none
     """
-    request = KeyLimitRequest(key, _parse_amount(amount), reset)
-    if request.amount is None and reset is not None:
-        raise click.UsageError("--reset needs an amount, but `none` removes the limit")
+    amount = amount.with_reset(reset)
+    request = KeyLimitRequest(key, None if amount.dollars == inf else amount.dollars, amount.reset)
 
     def confirm(entry: KeyListEntry) -> bool:
         limit = request.resolve_limit(entry.key)

@@ -11,7 +11,7 @@ from datetime import timedelta
 from decimal import Decimal
 from itertools import pairwise
 
-DURATION_SYNTAX = "a number and one of ms, s, m, h, d, w, as in 90s, 1.5h or 1h30m"
+DURATION_SYNTAX = "a number and one of ms, s, m, h, d, w, as in 90s, 1h30m or '30 days'"
 """A description of what `parse_duration` accepts, for error messages."""
 
 MAX_DURATION = timedelta(days=36500)
@@ -28,6 +28,7 @@ _MICROSECONDS_PER_UNIT = {
 }
 _UNIT_ORDER = list(_MICROSECONDS_PER_UNIT)
 _COMPONENT_REGEX = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,12})?)(ms|[smhdw])")
+_SPELLED_UNIT_REGEX = re.compile(r"(?<=[0-9]) ?(second|minute|hour|day|week)s?(?: (?=[0-9])|\Z)")
 
 
 class DurationSyntaxError(ValueError):
@@ -35,14 +36,15 @@ class DurationSyntaxError(ValueError):
 
 
 def parse_duration(text: str) -> timedelta:
-    """Parse a duration such as ``90s``, ``1.5h`` or ``1h30m``.
+    """Parse a duration such as ``90s``, ``1.5h``, ``1h30m`` or ``30 days``.
 
-    Each unit may appear once, in descending order. ``0s`` is valid. A sign, whitespace and a number
-    without a unit are invalid.
+    Each unit may appear once, in descending order. ``0s`` is valid. A sign and a number without a
+    unit are invalid, and so is a space except around a unit that is spelled out.
 
     Raises:
         ValueError: the text is not a valid duration. The message describes the expected form.
     """
+    text = _SPELLED_UNIT_REGEX.sub(lambda unit: unit[1][0], text)
     parts = list(_COMPONENT_REGEX.finditer(text))
     if not parts or "".join(part.group() for part in parts) != text:
         raise DurationSyntaxError(f"a duration is {DURATION_SYNTAX}")

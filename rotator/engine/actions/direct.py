@@ -83,10 +83,18 @@ def set_unmanaged_key_limit(context: Context, key: IssuedKey, limit: KeyLimit, *
         ServiceError, AuditUnavailableError: see `set_key_disabled`.
     """
     audit_command(context, "keys limit", None, by, key=key.hash)
+    set_limit_without_plan(context, key, limit, None)
+
+
+def set_limit_without_plan(
+    context: Context, key: IssuedKey, limit: KeyLimit, target: str | None
+) -> None:
+    """Set or remove a key's spending limit, and audit the change. `target` only labels the event."""
     context.rate_limiter.acquire(WritePriority.URGENT)
     intent = KeyLimitSet(
         phase=Phase.INTENT,
         op=f"{context.new_id()}/limit",
+        target=target,
         key_hash=key.hash,
         limit=limit.amount,
         limit_reset=limit.reset,

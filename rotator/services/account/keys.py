@@ -27,7 +27,8 @@ from rotator.wiring.mode import Mode
 
 _MAX_TARGETS_IN_MESSAGE = 3
 
-_LIMIT_ADVICE = "set `limit` in the configuration (see `rotator docs spending`)"
+_LIMIT_ADVICE = "use `rotator add --name {target} --limit AMOUNT`"
+_CUSTOMER_LIMIT_ADVICE = "use `rotator customer set` with --limit or --plan"
 _ADVICE_FOR_MANAGED_KEYS = {
     (Mode.KEYS_DISABLE, KeyRole.SERVED): (
         "`rotator rotate {target}` replaces it. To revoke the key, see `rotator docs leaked-key`"
@@ -207,6 +208,9 @@ def change_key_limit(
     """
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
         entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.hash_prefix)
+        if caller.has_terminal:  # do not ask about a change that would then be refused
+            owners = find_owners(*runtime.load_targets(runtime.context()))
+            _ensure_unused(owners, entry.key, Mode.KEYS_LIMIT)
         if not confirm(entry):
             raise CancelledError
         context = _begin_change(runtime, entry.key, Mode.KEYS_LIMIT)
@@ -277,6 +281,8 @@ def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:
     """
     owner, short_hash = owners.find_owner(key), key.hash[:12]
     advice = _ADVICE_FOR_MANAGED_KEYS.get((mode, owner.role), "")
+    if mode is Mode.KEYS_LIMIT and "/" in (owner.target or ""):
+        advice = _CUSTOMER_LIMIT_ADVICE
     next_step = advice.format(target=owner.target, key=short_hash)
     if owner.role is KeyRole.SERVED:
         cause = f"{owner.target} serves it: {next_step}"

@@ -81,6 +81,8 @@ def _edit_target(text: str, config: Config, index: int, plan: TargetPlan) -> str
 def _edit_settings(text: str, plan: TargetPlan) -> str:
     """Return the text with the period and the limit of a target, which the text already has."""
     index = list(editor.read_target_policies(text)).index(plan.name)
+    if plan.unsets_limit:
+        text = editor.remove_limit(text, index)
     if plan.limit is not None:
         text = editor.set_limit(text, index, plan.limit.amount, plan.limit.reset)
     if (period := plan.period) is not None:

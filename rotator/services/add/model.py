@@ -33,6 +33,7 @@ class AddRequest:
         directory: the current directory.
         replaces: the beginning of the hash of the key that a push target's first key replaces.
         base_url: the URL of the OpenRouter API, or None if the operator named none.
+        limit: the spending limit in US dollars, `inf` to remove the limit, or None to keep it.
     """
 
     config_file: Path
@@ -158,6 +159,8 @@ class TargetPlan:
         file_moves: the files that are gone, each with the one of `new_files` that replaces it.
         hook_moves: the hooks that follow `file_moves`. They are changed before `hook` is.
         other_hooks: a description of each other hook that runs for the target's new keys.
+        removes_limit: whether the target's keys lose their limit now.
+        unsets_limit: whether the limit is also deleted from the configuration.
         imported_key: the hash of a key that is copied into the store, and becomes the served key.
         displaced_key: the hash of the served key that `imported_key` turns into an old key.
         replaced_key: the hash of the key that the target's first key replaces.
@@ -181,6 +184,8 @@ class TargetPlan:
     other_hooks: tuple[str, ...] = ()
     period: PeriodChange | None = None
     limit: LimitChange | None = None
+    removes_limit: bool = False
+    unsets_limit: bool = False
     imported_key: str | None = None
     displaced_key: str | None = None
     replaced_key: str | None = None
@@ -200,13 +205,14 @@ class TargetPlan:
     def changes_config(self) -> bool:
         """Whether the configuration file changes."""
         is_configured = self.origin is TargetOrigin.CONFIGURATION
-        changes = (self.new_files, self.moved_files, self.period, self.limit)
+        changes = (self.new_files, self.moved_files, self.period, self.limit, self.unsets_limit)
         return not is_configured or self.changes_hook or any(changes)
 
     @property
     def has_work(self) -> bool:
         """Whether anything changes at all."""
-        return self.changes_config or self.adopts or self.creates_key or self.delivers
+        changes = (self.adopts, self.creates_key, self.delivers, self.removes_limit)
+        return self.changes_config or any(changes)
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from math import inf
 
 from rotator.config import Config
 from rotator.config.editor import read_policy_names, read_target_policies
@@ -18,6 +19,7 @@ from rotator.services.add.model import (
     AddRequest,
     LimitChange,
     PeriodChange,
+    TargetOrigin,
     TargetPlan,
 )
 from rotator.services.add.plan import find_free_name
@@ -52,8 +54,12 @@ def plan_settings(plan: AddPlan, request: AddRequest, config: Config, text: str)
             continue
         current = configured.get(target.name)
         period = _plan_period(request, config, text, target.name, targets)
-        limit = _plan_limit(request, target, current.key if current else KeySettings())
-        targets.append(replace(target, period=period, limit=limit))
+        settings = current.key if current else KeySettings()
+        if request.limit == inf:
+            limited = _plan_limit_removal(target, settings)
+        else:
+            limited = replace(target, limit=_plan_limit(request, target, settings))
+        targets.append(replace(limited, period=period))
     return replace(plan, targets=tuple(targets))
 
 
@@ -79,6 +85,16 @@ def _plan_period(
     taken = {*read_policy_names(text), *(other.period.policy for other in others if other.period)}
     policy = find_free_name(name, taken.__contains__)
     return PeriodChange(request.every, policy, copied_from=current)
+
+
+def _plan_limit_removal(plan: TargetPlan, current: KeySettings) -> TargetPlan:
+    """Return the plan with the removal of whatever limit the target has."""
+    is_configured = (current.limit, current.limit_reset) != (None, None)
+    if plan.key is None:  # the next key may inherit the limit of a deleted key
+        may_be_limited = plan.origin is not TargetOrigin.NEW
+    else:
+        may_be_limited = plan.key.limit is not None or not plan.key.limits_known
+    return replace(plan, removes_limit=is_configured or may_be_limited, unsets_limit=is_configured)
 
 
 def _plan_limit(request: AddRequest, plan: TargetPlan, current: KeySettings) -> LimitChange | None:

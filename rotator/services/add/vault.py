@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Mapping
+from math import inf
 from pathlib import Path
 
 from rotator.config import Config
@@ -72,7 +73,7 @@ def explain_manual_steps(
     steps.append(("Update rotator's policy in Vault with the output of:", "rotator vault-policy"))
     options = {
         "--every": request.every and format_duration(request.every),
-        "--limit": request.limit,
+        "--limit": "none" if request.limit == inf else request.limit,
         "--limit-reset": request.limit_reset,
     }
     if given := [f"{option} {value}" for option, value in options.items() if value is not None]:

@@ -1,4 +1,4 @@
-"""Adds targets for the keys in Vault secrets. Only the configuration file is ever written."""
+"""Adds targets for the keys in Vault secrets. No secret is ever written."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from rotator.services.add.settings import (
     plan_settings,
     require_named_target,
 )
-from rotator.services.add.workflow import AddFailedError, require_same_base_url
+from rotator.services.add.workflow import AddFailedError, prepare_targets, require_same_base_url
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
 from rotator.services.common.connection import Caller, open_runtime
@@ -79,13 +79,22 @@ def add_vault_secrets(
     plan = plan_settings(plan, request, config, text)
     result, edited = apply_plan(plan, config, text)
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result, edited)))
-    if edited == text:
+    if not plan.has_work:
         return plan
+    removals = tuple(target for target in plan.targets if target.removes_limit)
+    if new := [target.name for target in removals if target.origin is TargetOrigin.NEW]:
+        raise AddRefusedError(
+            f"cannot remove the limit of {new[0]} before rotator's policy covers its secret: add "
+            f"the secret without --limit, and then run `rotator add --name {new[0]} --limit none`"
+        )
     ensure_replaceable(request.config_file)
     confirm(plan)
     with lock_config(request.config_file, caller.warn):
+        if removals:
+            prepare_targets(AddPlan(removals), {}, request.network.override(config), caller)
         try:
-            write_config(request.config_file, edited, text)
+            if edited != text:
+                write_config(request.config_file, edited, text)
         except OSError as error:
             raise AddFailedError(f"cannot write {request.config_file}: {error.strerror}") from None
     return plan

@@ -30,7 +30,8 @@ from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.deliver import deliver_key
 from rotator.engine.operations.first_key import create_first_key, record_replaced_key
 from rotator.engine.operations.operation import Operation
-from rotator.errors import STORE, TransientError
+from rotator.engine.operations.remove_limit import remove_limit
+from rotator.errors import STORE, RotatorError, TransientError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret, SecretFields
 from rotator.services.add.config_edit import apply_network_changes, apply_plan, list_network_changes
@@ -282,7 +283,7 @@ def _configure(
             write_secrets(new_store, {}, caller.warn)
     except OSError as error:
         raise AddFailedError(f"cannot write {error.filename}: {error.strerror}") from None
-    _prepare_targets(proposal, config, console, caller)
+    prepare_targets(plan, proposal.keys, config, caller, console.report_new_key)
     try:
         if text != previous:
             write_config(file, text, previous)
@@ -291,11 +292,15 @@ def _configure(
     return config
 
 
-def _prepare_targets(
-    proposal: _Proposal, config: Config, console: AddConsole, caller: Caller
+def prepare_targets(
+    add_plan: AddPlan,
+    keys: Mapping[str, Secret],
+    config: Config,
+    caller: Caller,
+    report_new_key: Callable[[Outcome], None] = lambda _: None,
 ) -> None:
-    """Give each target its ledger and its served key. No hook runs."""
-    plans = {plan.name: plan for plan in proposal.plan.targets if plan.has_work}
+    """Give each target its ledger and its served key, and remove limits. No hook runs."""
+    plans = {plan.name: plan for plan in add_plan.targets if plan.has_work}
     with open_runtime(config, Mode.ADD, caller) as runtime:
         context = runtime.context()
         runtime.audit_start(context)
@@ -313,7 +318,7 @@ def _prepare_targets(
                 "add", _format_audit_detail(plan), plan.imported_key or plan.replaced_key
             )
             if plan.imported_key is not None:
-                _store_key(context, plan, proposal.keys[plan.imported_key])
+                _store_key(context, plan, keys[plan.imported_key])
             if plan.replaced_key is not None:
                 assert plan.key is not None
                 record_replaced_key(operation, plan.key)
@@ -322,7 +327,16 @@ def _prepare_targets(
             if plan.creates_key:
                 outcome = create_first_key(operation)
                 _require_success(outcome, "create the first key")
-                console.report_new_key(outcome)
+                report_new_key(outcome)
+            if plan.removes_limit:
+                _remove_limit(operation)
+
+
+def _remove_limit(operation: Operation) -> None:
+    try:
+        remove_limit(operation)
+    except RotatorError as error:
+        raise AddFailedError(f"cannot remove the limit of {operation.name}: {error}") from None
 
 
 def _format_audit_detail(plan: TargetPlan) -> str:
@@ -331,6 +345,7 @@ def _format_audit_detail(plan: TargetPlan) -> str:
     flags += ["--replaces"] if plan.replaced_key else []
     flags += [f"--every {format_duration(plan.period.every)}"] if plan.period else []
     flags += [f"--limit {plan.limit.amount} --limit-reset {plan.limit.reset}"] if plan.limit else []
+    flags += ["--limit none"] if plan.removes_limit else []
     return " ".join((*dict.fromkeys(match.file for match in plan.matches), *flags))
 
 

@@ -460,7 +460,7 @@ def test_all_problems_are_reported_together_in_file_order() -> None:
     text = (
         GOOD.replace('"prod"', '"PROD"', 1)
         .replace("[daemon]", "[daemon]\nworkers = 0")
-        .replace('every = "7d"', 'every = "7 days"\njitter = "x"')
+        .replace('every = "7d"', 'every = "7 moons"\njitter = "x"')
         .replace('policy = "fast"', 'policy = "slow"\nsize = 3')
         .replace("secret/apps/search", "rotator/prod/targets")
     )

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import timedelta
+from itertools import pairwise
 from pathlib import Path
 
 import click
@@ -24,6 +25,7 @@ from rotator.cli.commands.add.output import (
     print_vault_preview,
     print_vault_summary,
 )
+from rotator.cli.common.amounts import AMOUNT_HELP, Amount, Period, parse_amount, reset_option
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import parse_duration_option
 from rotator.cli.common.outcome_output import results_exit_code
@@ -50,7 +52,6 @@ from rotator.cli.config_lookup import (
 )
 from rotator.cli.output import echo, escape_controls, warn
 from rotator.config.parsers import parse_name
-from rotator.config.schema import parse_dollars
 from rotator.core.formatting import format_names
 from rotator.core.model.outcome import Outcome
 from rotator.redaction import mask_keys, redact_bytes
@@ -101,16 +102,24 @@ def _parse_period(value: str) -> timedelta:
     return period
 
 
-def _parse_amount(value: str) -> float:
-    try:
-        return parse_dollars(float(value))
-    except ValueError:
-        raise click.BadParameter(
-            "must be a number of US dollars, as in `--limit 50 --limit-reset monthly`"
-        ) from None
+class _AddCommand(click.Command):
+    """Explains an unknown option that probably belongs to an unquoted shell command."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        given = tuple(args)  # the parser consumes the list
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            for option, command in pairwise(given):
+                if option in ("--restart", "--push") and " " not in command:
+                    ctx.fail(
+                        f"{error.format_message()} If it is part of the {option} command, put "
+                        "that whole command in quotes."
+                    )
+            raise
 
 
-@click.command()
+@click.command(cls=_AddCommand)
 @click.argument("files", nargs=-1, metavar="[FILE...]", type=click.Path(readable=False))
 @click.option(
     "--restart",
@@ -144,16 +153,11 @@ def _parse_amount(value: str) -> float:
 )
 @click.option(
     "--limit",
-    type=_parse_amount,
+    type=parse_amount,
     metavar="AMOUNT",
-    help="The target's spending limit, in US dollars.",
+    help=f"The target's spending limit in US dollars: {AMOUNT_HELP}.",
 )
-@click.option(
-    "--limit-reset",
-    type=click.Choice(["daily", "weekly", "monthly", "never"]),
-    metavar="PERIOD",
-    help="When the limit resets: daily, weekly, monthly or never. The default is the period of the current limit, or else monthly.",
-)
+@reset_option("the period of the current limit, or else monthly")
 @base_url_option(default=None, help="The URL of the OpenRouter API, for a new configuration.")
 @network_options
 @click.option("--yes", is_flag=True, help="Do not prompt.")
@@ -169,8 +173,8 @@ def add(
     replaces: str | None,
     name: str | None,
     every: timedelta | None,
-    limit: float | None,
-    limit_reset: str | None,
+    limit: Amount | None,
+    reset: Period | None,
     base_url: str | None,
     network: NetworkOptions,
     yes: bool,
@@ -189,8 +193,9 @@ def add(
     The first key is then created and pushed now. With --replaces, that key inherits the limit and
     the protections of the old key, which stays enabled until the new key has been used.
 
-    --every, --limit and --limit-reset change no other target. To change only those settings of an
-    existing target, use --name without a FILE.
+    --every, --limit and --reset change no other target. To change only those settings of an
+    existing target, use --name without a FILE. `--limit none` removes the limit from the
+    configuration and from the target's keys.
 
     The command shows what it will do, and asks once. If you have no configuration, it creates one
     with an embedded store, and takes the management key from OPENROUTER_MANAGEMENT_KEY or a prompt.
@@ -204,7 +209,7 @@ def add(
     Examples:
       rotator add ~/billing/.env --restart 'docker compose up -d'
       rotator add ~/bot/config.yaml
-      rotator add --name billing --every 7d --limit 50
+      rotator add --name billing --every 7d --limit 50/month
       rotator add --name ci --push 'gh secret set OPENROUTER_API_KEY'
 
     \b
@@ -212,9 +217,10 @@ def add(
       0  the application is added
       1  an operation failed; run the command again
       2  a file or an option cannot be used, and nothing was changed
-      3  the application is added, but has no working key, or its command failed
+      3  the management key was rejected, or the application is added but has
+         no working key, or its command failed
     """
-    has_settings = (every, limit, limit_reset) != (None, None, None)
+    has_settings = (every, limit, reset) != (None, None, None)
     _validate_options(files, restart, push, replaces, name, has_settings=has_settings)
     source = ctx.find_root().get_parameter_source("path")
     store = locate_store(os.environ)
@@ -231,8 +237,8 @@ def add(
         base_url=base_url,
         network=network,
         every=every,
-        limit=limit,
-        limit_reset=limit_reset,
+        limit=limit.dollars if limit else None,
+        limit_reset=limit.with_reset(reset).reset if limit else reset,
     )
     session.set_up_standalone_logs()
     console = _TerminalConsole(
@@ -347,11 +353,15 @@ class _TerminalConsole:
     def confirm_trial(self, target: TargetPlan) -> bool:
         if self._yes:
             return False  # --yes confirms the configuration, and no interruption of a service
-        others = f", and also {format_names(target.other_hooks)}" if target.other_hooks else ""
-        try:
-            return is_confirmed(
-                escape_controls(f"To test it, run the restart command now{others}?")
+        others = format_names(target.other_hooks)
+        if target.hook is None:  # the command has followed a move, and is among the other hooks
+            question = f"To test it, run the restart command now ({others})?"
+        else:
+            question = (
+                f"To test it, run the restart command now{others and f', and also {others}'}?"
             )
+        try:
+            return is_confirmed(escape_controls(question))
         except click.Abort:
             # The configuration is written, so the summary must still be printed.
             click.echo(err=True)

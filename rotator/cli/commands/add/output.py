@@ -33,6 +33,10 @@ _HEADINGS = {
     TargetOrigin.CONFIGURATION: "Existing target {}",
 }
 
+_DAEMON_RESTORES_LIMIT = (
+    "A daemon can set the limit again until it is reloaded, so repeat this command afterwards."
+)
+
 
 def print_preview(plan: AddPlan, config_file: Path) -> None:
     """Print the plan for each target, followed by the warnings."""
@@ -60,7 +64,8 @@ def print_vault_preview(plan: AddPlan) -> None:
         echo(_HEADINGS[target.origin].format(target.name))
         secret = f"{target.secret.path}, field {target.secret.field}"
         print_rows((("Secret", secret), *_list_key_rows(target), *_list_setting_rows(target)))
-        print_rows((("Now", "changes only the configuration"),))
+        if not target.removes_limit:
+            print_rows((("Now", "changes only the configuration"),))
         echo()
     for warning in plan.warnings:
         warn(warning)
@@ -68,9 +73,8 @@ def print_vault_preview(plan: AddPlan) -> None:
 
 def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]) -> None:
     """Print the steps that remain after targets for Vault secrets were written."""
-    if plan.changes_config:
-        print_configured(plan, config_file)
-    else:
+    print_configured(plan, config_file)
+    if not plan.has_work:
         echo("Nothing was changed, because this is already configured.")
     command = shlex.join(rotator)
     policy = (
@@ -81,11 +85,13 @@ def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]
         "If a daemon is running, send it SIGHUP. Preview what its next run will do:",
         f"{command} plan",
     )
-    is_settings_only = plan.changes_config and all(
+    is_settings_only = plan.has_work and all(
         target.origin is TargetOrigin.CONFIGURATION for target in plan.targets
     )
     echo()
     print_manual_steps([reload] if is_settings_only else [policy, reload])
+    if any(target.unsets_limit for target in plan.targets):
+        echo(_DAEMON_RESTORES_LIMIT)
 
 
 def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
@@ -138,6 +144,8 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
             yield "", f"in its policy {period.policy}, which no other target uses"
         else:
             yield "", f"in the new policy {period.policy}, a copy of {period.copied_from}"
+    if target.removes_limit:
+        yield "Limit", "none: removed from its keys now, so its spending is unlimited"
     if (limit := target.limit) is not None:
         yield "Limit", f"{format_limit(limit.amount, limit.reset)}, for all its keys together"
         if not target.creates_key:
@@ -156,7 +164,9 @@ def _list_key_rows(target: TargetPlan) -> Iterator[Row]:
         yield "Key", f"a new key{'' if target.limit else unlimited}"
         yield "", "If a key is in use there now, name it with --replaces HASH."
     else:
-        inherited = "protections" if target.limit else "limit and protections"
+        inherited = (
+            "protections" if target.limit or target.removes_limit else "limit and protections"
+        )
         yield "Key", f"a new key, with the old key's {inherited}"
         yield "Old key", describe_key(key)
         yield "", f"{_describe_last_use(key)}; {_describe_retirement(key)}"
@@ -206,7 +216,10 @@ def print_new_key(outcome: Outcome) -> None:
 
 
 def print_configured(plan: AddPlan, config_file: Path) -> None:
-    """Print that the configuration was written, if it was."""
+    """Print that the configuration was written, if it was, and which limits were removed."""
+    for target in plan.targets:
+        if target.removes_limit:
+            echo(f"{target.name}: removed the limit")
     if plan.changes_config:
         echo(f"{'Updated' if plan.new_store is None else 'Created'} {config_file}.")
 
@@ -228,18 +241,7 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
             echo(f"{outcome.name}: {format_hook_success(outcome.delivery)}")
     for note in _list_notes(result):
         echo(note)
-    tested = {outcome.name for outcome in outcomes if outcome.is_success}
-    steps = [
-        (("deliver", target.name), _describe_delivery_test(target))
-        for target in result.plan.targets
-        if not (result.plan.untested_restart and target.name in tested)
-        if target.matches or target.hook
-    ]
-    has_new_limit = any(target.limit and not target.creates_key for target in result.plan.targets)
-    if has_new_limit and not _is_daemon_running(result):
-        steps.append((("run", "--once"), "apply the limit now"))
-    if not _is_daemon_running(result) and not find_schedules(result.config.source):
-        steps.append((("service", "install"), "rotate keys on schedule"))
+    steps = list(_list_next_steps(result))
     if not steps:
         return
     echo()
@@ -249,6 +251,27 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     for command, (_, purpose) in zip(commands, steps, strict=True):
         line = f"  {command.ljust(width)}  # {purpose}"
         echo(line if len(line) <= terminal_width() else f"  {command}", wrap=False)
+
+
+def _list_next_steps(result: AddResult) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Yield the arguments and the purpose of each command to run next, in the quickstart's order."""
+    targets = result.plan.targets
+    tested = {outcome.name for outcome in result.deliveries.outcomes if outcome.is_success}
+    # All targets of one request have the same restart command, so one trial tests it.
+    if not (result.plan.untested_restart and tested):
+        for target in targets:
+            if target.name not in tested and (target.matches or target.hook):
+                yield ("deliver", target.name), _describe_delivery_test(target)
+    if _is_daemon_running(result):
+        return
+    if any(target.limit and not target.creates_key for target in targets):
+        yield ("run", "--once"), "apply the limit now"
+    if any(target.unsets_limit and target.key and target.key.disabled for target in targets):
+        yield ("run", "--once"), "enable the key, if its limit disabled it"
+    if not find_schedules(result.config.source):
+        if any(target.origin is TargetOrigin.NEW for target in targets):
+            yield ("selftest",), "check rotator against your account"
+        yield ("service", "install"), "rotate keys on schedule"
 
 
 def _describe_delivery_test(target: TargetPlan) -> str:
@@ -278,3 +301,5 @@ def _list_notes(result: AddResult) -> Iterator[str]:
         yield f"{subject} needs a restart, because it reads [openrouter] only when it starts."
     else:
         yield f"{subject} needs a reload: send it SIGHUP."
+    if any(target.unsets_limit for target in plan.targets):
+        yield _DAEMON_RESTORES_LIMIT

@@ -13,6 +13,7 @@ from rotator.cli.app import CliSession
 from rotator.cli.commands.customer.importing import import_
 from rotator.cli.commands.customer.listing import list_
 from rotator.cli.commands.customer.update import run_suspension, run_update
+from rotator.cli.common.amounts import AMOUNT_ERROR, AMOUNT_HELP, Period, parse_amount, reset_option
 from rotator.cli.common.options import (
     group_option,
     json_option,
@@ -25,23 +26,15 @@ from rotator.core.customers.scheduled_settings import append_schedule_step
 from rotator.core.customers.settings import (
     DEFAULT,
     SETTING_PARSERS,
+    encode_setting,
     parse_relative_limit,
     parse_setting,
 )
-from rotator.core.target import NEVER_RESETS
 from rotator.services.customers.changes import select_customers
 from rotator.services.customers.suspension import SuspensionRequest
 from rotator.services.customers.update import CustomerUpdateRequest
 
 C = TypeVar("C", bound=Callable[..., Any])
-
-_LIMIT_RESET_BY_PERIOD = {
-    "day": "daily",
-    "week": "weekly",
-    "month": "monthly",
-    NEVER_RESETS: NEVER_RESETS,
-}
-
 
 _SYNONYMS_OF_END = frozenset({"remove", "rm", "delete", "revoke"})
 
@@ -82,28 +75,26 @@ def customer() -> None:
     """
 
 
-def _parse_limit(value: str) -> dict[str, Any]:
-    """Return the settings for ``20``, ``20/month``, ``20/never``, ``unlimited`` or ``default``.
+def _parse_limit(value: str | None, reset: Period | None) -> dict[str, Any]:
+    """Return the settings for ``--limit`` and ``--reset``.
 
-    The result has ``limit``, and also ``limit_reset`` if the value has a period or is ``default``.
+    The result has ``limit_reset`` only if there is a period, or if the limit is ``default``.
     """
-    if value == "unlimited":
-        return {"limit": value}
-    if value == "default":
-        return {"limit": value, "limit_reset": value}
-    amount, slash, period = value.partition("/")
-    limit: dict[str, Any] = {}
+    if value is None or value == DEFAULT:
+        if reset is not None:
+            raise click.UsageError("--reset needs an amount, as in `--limit 50 --reset monthly`")
+        return {"limit": value, "limit_reset": value} if value else {}
+    number = value.partition("/")[0]
     # A relative amount such as +10 is rejected later, where the error can name the current limit.
-    if parse_relative_limit(amount) is not None:
-        limit = {"limit": amount}
-    elif "+" not in amount:
-        with suppress(ValueError):
-            limit = {"limit": parse_setting("limit", float(amount))}
-    if not limit or (slash and period not in _LIMIT_RESET_BY_PERIOD):
-        raise click.BadParameter(
-            "must be a limit such as 20, 20/day, 20/week, 20/month, 20/never, unlimited or default"
-        )
-    return {**limit, "limit_reset": _LIMIT_RESET_BY_PERIOD[period]} if slash else limit
+    if parse_relative_limit(number) is not None:
+        return {"limit": number}
+    if "+" not in number:
+        with suppress(click.BadParameter, ValueError):
+            amount = parse_amount(value).with_reset(reset)
+            limit = encode_setting(amount.dollars)
+            parse_setting("limit", limit)
+            return {"limit": limit} | ({"limit_reset": amount.reset} if amount.reset else {})
+    raise click.BadParameter(AMOUNT_ERROR, param_hint="'--limit'")
 
 
 _why_option = click.option(
@@ -128,7 +119,7 @@ def _common_options(command: C) -> C:
 
 
 def _setting_options(command: C) -> C:
-    """Add ``--limit``, ``--plan`` and ``--policy`` to a command, and return the command."""
+    """Add the options for the limit, the plan and the policy to a command, and return the command."""
     for option in (
         click.option(
             "--policy",
@@ -138,11 +129,11 @@ def _setting_options(command: C) -> C:
         click.option(
             "--plan", metavar="NAME", help="One of the group's plans, or `default` for no plan."
         ),
+        reset_option("the current period"),
         click.option(
             "--limit",
-            type=_parse_limit,
-            metavar="USD[/PERIOD]",
-            help="The spending limit: 20/day, 20/week, 20/month, 20/never (a lifetime limit), 20 (keeps the current period), `unlimited`, or `default`.",
+            metavar="AMOUNT",
+            help=f"The spending limit in US dollars: {AMOUNT_HELP}. `default` is the group's limit.",
         ),
     ):
         command = option(command)
@@ -151,7 +142,7 @@ def _setting_options(command: C) -> C:
 
 def _pop_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Take the settings out of a command's options, and return those that were given."""
-    limit = options.pop("limit") or {}
+    limit = _parse_limit(options.pop("limit"), options.pop("reset"))
     others = {name: options.pop(name) for name in SETTING_PARSERS if name in options}
     return limit | {name: value for name, value in others.items() if value is not None}
 

@@ -101,7 +101,7 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
         (["--limit", "40", "--until", "friday"], "already has a limit of $50"),
         (["--limit", "70/day", "--until", "friday"], "or a --limit without a period"),
         (["--limit", "-5", "--until", "friday"], "the limit is $50/month now: write 45"),
-        (["--limit", "nan", "--until", "friday"], "must be a limit such as 20, 20/day"),
+        (["--limit", "nan", "--until", "friday"], "must be a number of US dollars"),
         (["--limit", "70", "--until", "2020-01-01"], "must be a day in the future"),
     ],
 )

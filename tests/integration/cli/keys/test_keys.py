@@ -351,11 +351,11 @@ def test_a_limit_is_not_set_if_it_is_invalid_or_declined_or_for_a_managed_key(
     before = stand.issued()
     for amount in ("-5", "nan", "inf", "1e6", "12,50"):
         result = stand.call("keys", "limit", key, amount)
-        assert (result.exit_code, "must be US dollars" in result.stderr) == (2, True), amount
+        assert (result.exit_code, "US dollars" in result.stderr) == (2, True), amount
     assert stand.call("keys", "limit", key, "none", "--reset", "daily").exit_code == 2
     managed = stand.call("keys", "limit", stand.served(), "5")
     assert managed.exit_code == 1
-    assert "billing-api serves it: set `limit` in the configuration" in managed.stderr
+    assert "billing-api serves it: use `rotator add --name billing-api --limit" in managed.stderr
     monkeypatch.setattr(os, "isatty", lambda _: True)
     arguments = ["--config", str(stand.path), "keys", "limit", key, "5"]
     with preserve_logging():

@@ -20,12 +20,16 @@ ACCEPTED = {
     "2w": timedelta(days=14),
     "1w2d3h4m5s6ms": timedelta(weeks=1, days=2, hours=3, minutes=4, seconds=5, milliseconds=6),
     "30d": timedelta(days=30),
+    "30 days": timedelta(days=30),
+    "1week": timedelta(days=7),
+    "1 hour 30 minutes": timedelta(minutes=90),
     "36500d": MAX_DURATION,
 }
 
 REJECTED = [
     "", " ", "5", "-5s", "+5s", "5 s", " 5s", "5s ", "5S", "5min", "1y", "1mo", "s", ".5s", "5.s",
     "1e3s", "1,5h", "1h 30m", "30m1h", "1h1h", "0.0001ms", "36501d", "999999999999w", "٣s", "1h\n",
+    "1 month", "days", "5 minutess", "1 day 2", "1 day 1 week",
 ]  # fmt: skip
 
 
