@@ -7,12 +7,13 @@ a key without the intended limit, or a working key although the file suspends th
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from rotator.core.customers.settings import SETTING_NAMES, find_similar_settings, match_setting_name
 from rotator.core.formatting import quote_untrusted
 from rotator.redaction import escape_control_characters
+from rotator.secret import LENIENT_API_KEY_PATTERN
 from rotator.services.csv_import.cells import BOOLEAN_COLUMNS, has_valid_cell
 from rotator.services.csv_import.records import CsvProblem, CsvRecord, normalize_column_title
 from rotator.services.csv_import.restrictions import (
@@ -25,6 +26,8 @@ from rotator.services.csv_import.restrictions import (
 
 COLUMNS = ("member", *SETTING_NAMES)
 MAPPABLE_COLUMNS = (*COLUMNS, *BOOLEAN_COLUMNS)
+KEY_COLUMN = "key"
+"""The name of the column that `--key-column` selects. No title selects it by itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,18 +35,21 @@ class CsvHeader:
     """The columns of a CSV file.
 
     Attributes:
-        names: for each column, one of `MAPPABLE_COLUMNS`, "" if the column has no title, or None
-            if the column is not read.
+        names: for each column, one of `MAPPABLE_COLUMNS`, `KEY_COLUMN`, "" if the column has no
+            title, or None if the column is not read.
         ignored_columns: the titles of the non-empty columns that are skipped.
         doubtful_columns: those of `ignored_columns` that the operator did not name, and whose
             title has a word about access or spending.
         problems: the validation errors in the header.
+        unread_key_columns: those of `ignored_columns` that the operator did not name, and that
+            contain OpenRouter keys.
     """
 
     names: tuple[str | None, ...]
     ignored_columns: tuple[str, ...]
     doubtful_columns: tuple[str, ...]
     problems: tuple[CsvProblem, ...]
+    unread_key_columns: tuple[str, ...]
 
 
 def setting_for_column(name: str) -> str:
@@ -65,7 +71,7 @@ def read_header(
 
     Args:
         records: the data rows, whose values help to recognize what an unknown column contains.
-        mapped: the names from `--map-column`, by normalized title (see `normalize_column_title`).
+        mapped: the names from `--map-column` and `--key-column`, by normalized title.
         ignored: the normalized titles from `--ignore-column`.
     """
     normalized_titles = [normalize_column_title(title) for title in header.cells]
@@ -75,14 +81,11 @@ def read_header(
     ]
     present = [setting_for_column(name) for name in names if name]
     errors = [f"two columns are called {name}" for name in COLUMNS if present.count(name) > 1]
-    errors += [
-        f"--map-column: no column is called {quote_untrusted(name)}"
-        for name in mapped
-        if name not in normalized_titles
-    ]
+    errors += _check_mapped_titles(mapped, normalized_titles)
     values = _distinct_values(records)
     skipped = []
     doubtful = []
+    with_keys = []
     for index, title in enumerate(header.cells):
         cells = values.get(index)
         if not cells or names[index] is not None:
@@ -105,7 +108,9 @@ def read_header(
             errors.append(_describe_restriction(title, restriction, present))
         else:
             skipped.append(title)
-            if resembles_restriction(title):
+            if any(map(LENIENT_API_KEY_PATTERN.search, cells)):
+                with_keys.append(title)
+            elif resembles_restriction(title):
                 doubtful.append(title)
     if "member" not in names:
         errors.append(
@@ -114,7 +119,17 @@ def read_header(
             "another column"
         )
     problems = tuple(CsvProblem(header.line, error) for error in errors)
-    return CsvHeader(tuple(names), tuple(skipped), tuple(doubtful), problems)
+    return CsvHeader(tuple(names), tuple(skipped), tuple(doubtful), problems, tuple(with_keys))
+
+
+def _check_mapped_titles(mapped: Mapping[str, str], titles: Sequence[str]) -> Iterator[str]:
+    """Yield an error for each title in an option that is missing, or selects several key columns."""
+    for title, name in mapped.items():
+        option = "--key-column" if name == KEY_COLUMN else "--map-column"
+        if title not in titles:
+            yield f"{option}: no column is called {quote_untrusted(title)}"
+        elif name == KEY_COLUMN and titles.count(title) > 1:
+            yield f"{option}: two columns are called {quote_untrusted(title)}"
 
 
 def _distinct_values(records: Sequence[CsvRecord]) -> dict[int, set[str]]:

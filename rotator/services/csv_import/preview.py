@@ -18,6 +18,7 @@ from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
 from rotator.engine.customers.customer_list import deferred_stops_warning
 from rotator.services.common.connection import Caller
+from rotator.services.csv_import.existing_keys import ExistingKey
 from rotator.services.csv_import.reader import CustomerFile
 from rotator.services.customers.group_summary import MAX_CUSTOMER_LOOKUPS
 from rotator.services.customers.listing import observe_customers
@@ -58,7 +59,9 @@ class ImportPreview:
         absent: customers who have not ended, and are not in the file.
         ignored_columns: titles of the columns that are not read.
         doubtful_columns: the ignored columns whose title has a word about access or spending.
-        ignored_lines: line numbers of the rows that the operator excluded.
+        ignored_lines: line numbers of title rows, and of the rows that the operator excluded.
+        unread_key_columns: the ignored columns that contain OpenRouter keys.
+        existing_keys: the keys in the column that `--key-column` names.
     """
 
     changes: tuple[RowChange, ...]
@@ -71,6 +74,8 @@ class ImportPreview:
     ignored_columns: tuple[str, ...]
     doubtful_columns: tuple[str, ...]
     ignored_lines: tuple[int, ...]
+    unread_key_columns: tuple[str, ...]
+    existing_keys: tuple[ExistingKey, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +159,7 @@ def preview_import(
         ignored_columns=customer_file.ignored_columns,
         doubtful_columns=customer_file.doubtful_columns,
         ignored_lines=customer_file.ignored_lines,
+        unread_key_columns=customer_file.unread_key_columns,
     )
 
 

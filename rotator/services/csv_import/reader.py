@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import isclose
 
 from rotator.core.customers.settings import is_valid_customer_id
 from rotator.core.customers.vocabulary import normalize_words
 from rotator.core.formatting import quote_untrusted
+from rotator.secret import API_KEY_PATTERN, Secret
 from rotator.services.csv_import.cells import parse_cell
 from rotator.services.csv_import.columns import (
     COLUMNS,
+    KEY_COLUMN,
     format_option,
     read_header,
     setting_for_column,
 )
 from rotator.services.csv_import.records import (
+    MAX_TITLE_ROWS,
     CsvProblem,
     CsvRecord,
     InvalidCsvError,
@@ -43,11 +46,13 @@ class CustomerRow:
         line: the line on which the row begins, counted from 1.
         settings: the values, in the format of the customer list. An empty cell sets nothing.
         looks_like_sum: whether the row may be a spreadsheet's sum row instead of a customer.
+        key: the customer's existing key, or None.
     """
 
     line: int
     settings: Mapping[str, str | float]
     looks_like_sum: bool = False
+    key: Secret | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +63,8 @@ class CustomerFile:
         rows: by customer id. A row without a valid id has a placeholder such as ``line.7``.
         ignored_columns: the titles of the columns that are not read.
         problems: the invalid and the ambiguous values.
-        ignored_lines: the line numbers of the rows that `--ignore-row` skipped.
-        doubtful_columns: see `CsvHeader.doubtful_columns`.
+        ignored_lines: the line numbers of title rows, and of the rows that `--ignore-row` skipped.
+        doubtful_columns, unread_key_columns: see `CsvHeader`.
     """
 
     rows: Mapping[str, CustomerRow]
@@ -67,6 +72,7 @@ class CustomerFile:
     problems: tuple[CsvProblem, ...] = ()
     ignored_lines: tuple[int, ...] = ()
     doubtful_columns: tuple[str, ...] = ()
+    unread_key_columns: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,25 +83,32 @@ class CsvLayout:
         mapped_columns: by title, the name under which a column is read.
         ignored_columns: the titles of the columns to skip.
         ignored_rows: the ids, or labels of sum rows, of the rows to skip.
+        key_column: the title of the column with the customers' existing keys, or None.
     """
 
     mapped_columns: Mapping[str, str] = field(default_factory=dict)
     ignored_columns: Collection[str] = ()
     ignored_rows: Collection[str] = ()
+    key_column: str | None = None
 
 
 def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> CustomerFile:
     """Return a CSV file's rows by customer id, with any errors in `CustomerFile.problems`.
 
-    Repeated header rows and the rows that `layout` ignores are skipped. If an id appears twice, the
-    first row is kept, and the second is a problem.
+    Title rows, repeated header rows and the rows that `layout` ignores are skipped. If an id
+    appears twice, the first row is kept, and the second is a problem.
 
     Raises:
         InvalidCsvError: the data is not valid CSV, or has no recognizable column.
     """
     layout = layout or CsvLayout()
     mapped = {normalize_column_title(title): name for title, name in layout.mapped_columns.items()}
-    header_record, *records = list(read_records(data, {*COLUMNS, *mapped})) or [CsvRecord(1, [""])]
+    if layout.key_column is not None:
+        mapped[normalize_column_title(layout.key_column)] = KEY_COLUMN
+    records = list(read_records(data, {*COLUMNS, *mapped})) or [CsvRecord(1, [""])]
+    title_count = _count_title_rows(records, mapped)
+    ignored_lines = [record.line for record in records[:title_count]]
+    header_record, *records = records[title_count:]
     # A repeated header means that several lists were concatenated.
     records = [record for record in records if record.cells != header_record.cells]
     header = read_header(
@@ -106,9 +119,8 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
     names, problems = header.names, list(header.problems)
     rows: dict[str, CustomerRow] = {}
     labels: dict[str, str | None] = {}
-    ignored_lines = []
     for line, cells in records:
-        id_cell = "".join(cells[names.index("member") :][:1]) if "member" in names else ""
+        id_cell = _get_cell(names, cells, "member")
         label = _find_sum_label(id_cell, cells)
         if id_cell in layout.ignored_rows or label in layout.ignored_rows:
             ignored_lines.append(line)
@@ -117,7 +129,7 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
             problems.append(CsvProblem(line, f"{message} {format_option('--ignore-row', label)}"))
         else:
             settings = _parse_row(names, line, cells, problems)
-            if "active" in names and not any(cells[names.index("active") :][:1]):
+            if "active" in names and not _get_cell(names, cells, "active"):
                 message = "the cell for active is empty, which may mean false: write true or false"
                 problems.append(CsvProblem(line, message))
             customer = str(settings.pop("member", f"line.{line}"))
@@ -125,17 +137,65 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
                 message = f"{quote_untrusted(customer)} is already in line {rows[customer].line}"
                 problems.append(CsvProblem(line, message))
             else:
-                rows[customer] = CustomerRow(line, settings)
+                key = _parse_key(_get_cell(names, cells, KEY_COLUMN), line, problems)
+                rows[customer] = CustomerRow(line, settings, key=key)
                 labels[customer] = label
     for customer in _find_sum_rows(rows, labels):
         rows[customer] = replace(rows[customer], looks_like_sum=True)
     return CustomerFile(
         rows,
         header.ignored_columns,
-        tuple(sorted(problems)),
+        tuple(sorted([*problems, *_find_repeated_keys(rows)])),
         tuple(ignored_lines),
         header.doubtful_columns,
+        header.unread_key_columns,
     )
+
+
+def _count_title_rows(records: Sequence[CsvRecord], mapped: Mapping[str, str]) -> int:
+    """Return the number of rows above the header, which is the first row with a column of ids.
+
+    Each must be narrower than the header, or be a single phrase. Otherwise the supposed header may
+    be a customer whose role is "member", or the rows above it may be customers.
+    """
+    rows = [list(filter(None, record.cells)) for record in records[: MAX_TITLE_ROWS + 1]]
+    for count, cells in enumerate(rows):
+        titles = map(normalize_column_title, cells)
+        if any(mapped.get(title, title) == "member" for title in titles):
+            are_titles = all(
+                len(row) < len(cells) or (len(row) == 1 and " " in row[0]) for row in rows[:count]
+            )
+            has_key = any(API_KEY_PATTERN.search(cell) for row in rows[:count] for cell in row)
+            return count if are_titles and not has_key else 0
+    return 0
+
+
+def _get_cell(names: Sequence[str | None], cells: Sequence[str], name: str) -> str:
+    """Return a row's cell in a column, or "" if there is no such column or the row is too short."""
+    return "".join(cells[names.index(name) :][:1]) if name in names else ""
+
+
+def _parse_key(cell: str, line: int, problems: list[CsvProblem]) -> Secret | None:
+    """Return the key in a cell, or None. An error never quotes the cell, which may be a secret."""
+    keys = Secret(cell).extract_keys()
+    if len(keys) == 1:
+        return keys[0]
+    if cell:
+        message = (
+            "the key column must have one whole OpenRouter key, which begins with sk-or-. "
+            "Correct the cell, or clear it to give the customer a new key"
+        )
+        problems.append(CsvProblem(line, message))
+    return None
+
+
+def _find_repeated_keys(rows: Mapping[str, CustomerRow]) -> Iterator[CsvProblem]:
+    """Yield an error for each row whose key is also in an earlier row."""
+    first_lines: dict[str, int] = {}
+    for row in rows.values():
+        if row.key and (first := first_lines.setdefault(row.key.sha256(), row.line)) != row.line:
+            message = f"the key is already in line {first}. Customers cannot share a key: clear one of the cells"
+            yield CsvProblem(row.line, message)
 
 
 def _find_sum_label(id_cell: str, cells: Sequence[str]) -> str | None:
@@ -189,10 +249,14 @@ def _parse_row(
     if len(cells) > len(names):
         message = f"{len(cells)} cells in {len(names)} columns: put cells that contain the separator in quotation marks"
         problems.append(CsvProblem(line, message))
-    if "member" in names and not any(cells[names.index("member") :][:1]):
+    if "member" in names and not _get_cell(names, cells, "member"):
         problems.append(CsvProblem(line, "the column member is empty"))
     for number, (name, cell) in enumerate(zip(names, cells, strict=False), 1):
-        if not cell or name is None:
+        if not cell or name is None or name == KEY_COLUMN:
+            continue
+        if API_KEY_PATTERN.search(cell):  # As an id, a key would be stored and logged forever.
+            message = f"column {name or number} has an API key: check the order of the cells"
+            problems.append(CsvProblem(line, message))
             continue
         try:
             values[setting_for_column(name)] = parse_cell(name, cell)

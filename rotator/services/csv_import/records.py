@@ -7,6 +7,7 @@ import csv
 import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import IO, NamedTuple
 
 from rotator.core.encodings import decode_text, detect_wide_encoding
@@ -16,6 +17,8 @@ MAX_LINES = 100_000
 """Empty rows do not count, because spreadsheets sometimes save a million of them."""
 MAX_LINE_LENGTH = 128 * 1024
 MAX_CELLS = 2_000_000
+MAX_TITLE_ROWS = 10
+"""How many rows, such as a report's title and date, may precede the header."""
 
 _CHUNK_BYTES = 64 * 1024
 """Less than `MAX_LINE_LENGTH`, so that a line that is too long always spans several chunks."""
@@ -114,7 +117,7 @@ def normalize_column_title(title: str) -> str:
 
 
 def read_records(data: bytes, expected: Collection[str]) -> Iterator[CsvRecord]:
-    """Yield the non-empty rows of a CSV file, beginning with the header.
+    """Yield the non-empty rows of a CSV file, including the header.
 
     Cells are stripped of surrounding whitespace, and Excel's ``sep=`` row is skipped.
 
@@ -155,21 +158,25 @@ def _iter_lines(text: str) -> Iterator[str]:
 
 
 def _detect_separator(text: str, expected: Collection[str]) -> str:
-    """Return the separator that splits the header into the most expected column names.
+    """Return the separator that splits one of the first lines into the most expected column names.
 
-    In a tie, the separator that is most frequent in the header wins. Without a header, it is a
-    comma.
+    In a tie, the earlier line wins, and then the separator that is most frequent in that line.
+    Without a header, it is a comma.
     """
-    for line in _iter_lines(text):
-        if re.search(r"\w", line) and not line.startswith(_EXCEL_SEPARATOR_HINT):
-            known_titles = {
-                separator: sum(
-                    normalize_column_title(title.strip('" \r\n')) in expected
-                    for title in line.split(separator)
-                )
-                for separator in _SEPARATORS
-            }
-            return max(
-                known_titles, key=lambda separator: (known_titles[separator], line.count(separator))
-            )
-    return _SEPARATORS[0]
+    lines = (
+        line
+        for line in _iter_lines(text)
+        if re.search(r"\w", line) and not line.startswith(_EXCEL_SEPARATOR_HINT)
+    )
+    best_separator = _SEPARATORS[0]
+    best_score = (0, 0, 0)
+    for position, line in enumerate(islice(lines, MAX_TITLE_ROWS + 1)):
+        for separator in _SEPARATORS:
+            titles = [
+                normalize_column_title(cell.strip('" \r\n')) for cell in line.split(separator)
+            ]
+            score = (sum(title in expected for title in titles), -position, len(titles))
+            if score > best_score:
+                best_separator = separator
+                best_score = score
+    return best_separator

@@ -1,6 +1,6 @@
 """Imports a parsed CSV file: validates all rows, previews the changes, and writes the list.
 
-An import changes only the customer list. The daemon creates and updates the keys afterwards.
+An import changes nothing at OpenRouter. The daemon creates and updates the keys afterwards.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from rotator.engine.customers.customer_list import deferred_stops_warning
 from rotator.engine.customers.registry import CustomerValidationError
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import CancelledError
+from rotator.services.csv_import.existing_keys import take_over_keys, verify_existing_keys
 from rotator.services.csv_import.preview import ImportPreview, preview_import
 from rotator.services.csv_import.reader import CustomerFile, CustomerRow
 from rotator.services.csv_import.records import CsvProblem, InvalidCsvError
@@ -57,12 +58,14 @@ class ImportResult:
     """The result of an import. After a dry run, every field has its default.
 
     Attributes:
-        added_count: the number of new customers.
+        first_key_count: the number of new customers who have no existing key.
+        adopted_count: the number of existing keys that were taken over.
         written_count: the number of customers, new or not, whose entry was written.
         deferred_stops_warning: a message if stops are deferred because of ``max_ended``.
     """
 
-    added_count: int = 0
+    first_key_count: int = 0
+    adopted_count: int = 0
     written_count: int = 0
     deferred_stops_warning: str | None = None
 
@@ -77,7 +80,7 @@ def import_customers(
 ) -> ImportResult:
     """Add and change the customers in a file. If any row is invalid, change none of them.
 
-    Only the customer list is written, and no key is changed. A dry run ends after `on_preview`, and
+    Existing keys are stored and adopted, but not changed. A dry run ends after `on_preview`, and
     returns an empty result. Stops beyond ``max_ended`` are deferred. If a write fails, other
     customers may already be saved.
 
@@ -92,7 +95,9 @@ def import_customers(
         ServiceError, AuditUnavailableError: the customer list could not be read or written.
     """
     group = request.groups[0]
-    mode = Mode.READ_STORE if request.dry_run else Mode.CUSTOMER
+    has_keys = any(row.key for row in request.customer_file.rows.values())
+    read_mode = Mode.READ_ACCOUNT if has_keys else Mode.READ_STORE
+    mode = read_mode if request.dry_run else Mode.CUSTOMER
     with open_runtime(config, mode, caller) as runtime:
         context = runtime.context()
         runtime.customers.sync(context)
@@ -105,14 +110,17 @@ def import_customers(
             confirmed_new_ids=new_ids,
         )
         predicted = _validate_rows(runtime, context, group, roster, customer_file)
+        keys = verify_existing_keys(runtime, group, customer_file, predicted.roster, caller)
         preview = preview_import(context, group, customer_file, roster, predicted, new_ids, caller)
-        on_preview(preview)
+        on_preview(replace(preview, existing_keys=keys))
         if request.dry_run:
             return ImportResult()
         if preview.possible_typos and not confirm_typos(preview.possible_typos):
             raise CancelledError
 
         runtime.audit_start(context)
+        # Keys come before the list, because a daemon creates a key for a customer who has none.
+        adopted_count = take_over_keys(context, keys, caller)
         changed = runtime.customers.filter_changed_settings(
             context, group, _settings_by_customer(customer_file)
         )
@@ -127,7 +135,11 @@ def import_customers(
             for customer in customer_list.sync_result.deferred_stops
         )
     return ImportResult(
-        added_count=len(customer_file.rows.keys() - roster.customers.keys()),
+        first_key_count=sum(
+            row.key is None and customer not in roster.customers
+            for customer, row in customer_file.rows.items()
+        ),
+        adopted_count=adopted_count,
         written_count=len(changed),
         deferred_stops_warning=str(deferred_stops_warning(group, deferred)) if deferred else None,
     )

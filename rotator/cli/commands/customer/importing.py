@@ -10,6 +10,7 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
+from rotator.cli.commands.customer.existing_keys import print_existing_keys
 from rotator.cli.common.options import group_option
 from rotator.cli.common.session import (
     confirm_or_abort,
@@ -20,7 +21,7 @@ from rotator.cli.common.session import (
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names, pluralize, quote_untrusted
 from rotator.services.common.selection import resolve_linked_groups
-from rotator.services.csv_import.columns import MAPPABLE_COLUMNS
+from rotator.services.csv_import.columns import MAPPABLE_COLUMNS, format_option
 from rotator.services.csv_import.preview import ImportPreview, RowChange
 from rotator.services.csv_import.reader import CsvLayout, CustomerFile, parse_customer_file
 from rotator.services.csv_import.records import (
@@ -56,6 +57,11 @@ def _parse_mappings(_: click.Context, __: click.Parameter, values: Sequence[str]
 )
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
 @click.option(
+    "--key-column",
+    metavar="NAME",
+    help="Take over the customers' existing OpenRouter keys from this column. A new customer whose cell is empty gets a new key.",
+)
+@click.option(
     "--map-column",
     metavar="TITLE=NAME",
     multiple=True,
@@ -84,6 +90,7 @@ def import_(
     *,
     file: Path,
     dry_run: bool,
+    key_column: str | None,
     map_column: Mapping[str, str],
     ignore_column: Sequence[str],
     ignore_row: Sequence[str],
@@ -93,7 +100,7 @@ def import_(
 ) -> int:
     """Add and update customers from a CSV file, such as a spreadsheet export.
 
-    The first row must contain the column titles: member (the customer's id), and any of state, plan,
+    The header must contain the column titles: member (the customer's id), and any of state, plan,
     limit, limit_reset and policy. An empty cell leaves that setting unchanged, and customers who are
     not in the file are not changed. If the file has any error, nothing is imported. Use "-" as FILE
     to read standard input.
@@ -112,10 +119,14 @@ def import_(
         raise click.UsageError(
             f"the column {quote_untrusted(min(both))} is both mapped and ignored"
         )
+    other_uses = {"", *map_column, *map(normalize_column_title, ignore_column)}
+    if key_column is not None and normalize_column_title(key_column) in other_uses:
+        raise click.UsageError("--key-column must name a column that is neither mapped nor ignored")
     config = session.load_config()
     groups = resolve_linked_groups(config, group)
     try:
-        customer_file = _read_file(file, CsvLayout(map_column, ignore_column, ignore_row))
+        layout = CsvLayout(map_column, ignore_column, ignore_row, key_column)
+        customer_file = _read_file(file, layout)
         if not dry_run:
             print_installation(config)
         result = import_customers(
@@ -133,11 +144,13 @@ def import_(
         )
     except InvalidCsvError as error:
         raise click.UsageError(_format_errors(file, error.problems)) from None
-    if result.added_count:
-        minutes = max(1, result.added_count // config.openrouter.writes_per_minute)
-        echo(f"{pluralize(result.added_count, 'first key')} pending, ready in about {minutes} min")
+    if result.adopted_count:
+        echo(f"{pluralize(result.adopted_count, 'existing key')} taken over")
+    if pending := result.first_key_count:
+        minutes = max(1, pending // config.openrouter.writes_per_minute)
+        echo(f"{pluralize(pending, 'first key')} pending, ready in about {minutes} min")
         echo("`rotator run` creates the keys, and `rotator status` shows the progress")
-    elif result.written_count:
+    elif result.written_count or result.adopted_count:
         echo("`rotator run` applies the changes, and `rotator status` shows the progress")
     if result.deferred_stops_warning is not None:
         warn(result.deferred_stops_warning)
@@ -209,6 +222,12 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
         echo(preview.deferred_stops_warning)
     if preview.absent:
         _print_absent(preview)
+    _print_ignored(preview)
+    print_existing_keys(preview.existing_keys)
+
+
+def _print_ignored(preview: ImportPreview) -> None:
+    """Print the columns and lines that are not read, and warn about those that may matter."""
     if preview.ignored_columns:
         echo(f"ignored columns: {', '.join(preview.ignored_columns)}")
     if preview.doubtful_columns:
@@ -216,6 +235,13 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
         warn(
             f"ignoring columns that do not seem to set access, expiry or a spending limit: {titles}. "
             "Add --map-column to read such a column, or --ignore-column to silence this warning."
+        )
+    for title in preview.unread_key_columns:
+        warn(
+            f"the existing keys in the column {quote_untrusted(title)} are not managed: they keep "
+            "working if you suspend a customer, and new customers get a second key. To take them "
+            f"over, import the file with {format_option('--key-column', title)} before `rotator run` "
+            "creates those keys."
         )
     if preview.ignored_lines:
         echo(

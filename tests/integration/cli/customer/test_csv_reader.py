@@ -105,7 +105,6 @@ def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, expected_message:
     [
         ("", ["1: no column is called member: the first row must name the columns"]),
         ("acme,20\n", ["1: no column is called member"]),
-        ("Customers 2026\n\nmember,limit\nacme,20\n", ["1: no column is called member"]),
         ("member,limit,Limit\nacme,1,2\n", ["1: two columns are called limit"]),
         ("member,limit\nacme,50,00\n", ["2: 3 cells in 2 columns: put cells that contain the separator in quotation marks"]),
         ("member,limit,Note\nacme,1,000,\n", ["2: 4 cells in 3 columns"]),

@@ -1,0 +1,187 @@
+"""Verifies the existing keys in an imported file, and takes them over."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime
+from math import inf
+
+from rotator.core.customers.group import Group, sibling_target_names
+from rotator.core.customers.roster import Roster
+from rotator.core.formatting import format_names
+from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason
+from rotator.core.keys.owner import KeyOwners, KeyRole
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.imported_key import (
+    forecast_first_rotation,
+    has_adopted,
+    has_other_key,
+    preview_adoption,
+)
+from rotator.core.spending.limits import resolve_limit
+from rotator.core.target import AccessState, Target
+from rotator.engine.context import Context
+from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
+from rotator.engine.observation.observe import observe_with_value
+from rotator.engine.operations.import_key import import_key
+from rotator.errors import STORE, RejectedError
+from rotator.secret import Secret
+from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.connection import Caller, current_operator, map_in_threads
+from rotator.services.csv_import.reader import CustomerFile
+from rotator.services.csv_import.records import CsvProblem, InvalidCsvError
+from rotator.wiring import Runtime
+
+_CLEAR_CELL_HINT = "Correct the cell, or clear it to give the customer a new key"
+
+
+@dataclass(frozen=True, slots=True)
+class ExistingKey:
+    """A verified key in the file, which is the customer's served key after the import.
+
+    Attributes:
+        target: the customer's target after the import.
+        is_adopted: whether the key is managed already, for example after an interrupted import.
+        is_exempt: whether the key has spent the customer's limit, and keeps its own limit for now.
+        first_rotation: when the key is replaced, or None if no rotation is scheduled.
+    """
+
+    customer: str
+    target: Target
+    key: IssuedKey
+    value: Secret
+    is_adopted: bool
+    is_exempt: bool
+    first_rotation: datetime | None
+
+    @property
+    def lower_limit(self) -> KeyLimit | None:
+        """The customer's limit if it is below the key's, or may be because its period differs."""
+        limit = resolve_limit(self.target.key, self.key)
+        if limit.amount is None:
+            return None
+        is_lower = limit.amount < (inf if self.key.limit is None else self.key.limit)
+        return limit if is_lower or limit.reset != self.key.limit_reset else None
+
+
+def verify_existing_keys(
+    runtime: Runtime, group: Group, customer_file: CustomerFile, roster: Roster, caller: Caller
+) -> tuple[ExistingKey, ...]:
+    """Return the file's keys in its order, except those that rotator has already replaced.
+
+    Nothing is changed. A key is identified by its hash, so no key is sent anywhere.
+
+    Args:
+        roster: the roster after the import.
+
+    Raises:
+        InvalidCsvError: some keys cannot be taken over.
+        ServiceError: the keys or their owners could not be looked up.
+    """
+    values = {name: row.key for name, row in customer_file.rows.items() if row.key is not None}
+    if not values:
+        return ()
+    context, targets = runtime.load_targets(runtime.context())
+    owners = _find_all_owners(context, targets)
+    account = fetch_keys_by_hash(context.issuer, caller.warn)
+    finish_key = caller.start_task("Checking keys", len(values))
+
+    def verify(customer: str) -> ExistingKey | CsvProblem | None:
+        target = group.build_target(customer, roster.customers[customer])
+        target = replace(target, sibling_targets=sibling_target_names([group], target.name))
+        snapshot = observe_with_value(context, target).snapshot
+        finish_key()
+        value = values[customer]
+        if refusal := _find_refusal(snapshot, value.sha256(), account, owners):
+            return CsvProblem(customer_file.rows[customer].line, f"{customer}: {refusal}")
+        key = account.get(value.sha256())
+        return _build_existing_key(customer, snapshot, key, value) if key is not None else None
+
+    results = map_in_threads(runtime.config.daemon.workers, verify, values)
+    if problems := [result for result in results if isinstance(result, CsvProblem)]:
+        raise InvalidCsvError(problems)
+    return tuple(result for result in results if isinstance(result, ExistingKey))
+
+
+def _find_all_owners(context: Context, targets: Collection[Target]) -> KeyOwners:
+    """Return the owners of all managed keys, or raise `RejectedError` if a target is unreadable."""
+    owners = add_unconfigured_owners(context, find_owners(context, targets))
+    if unreadable := owners.unreadable_targets:
+        raise RejectedError(
+            STORE,
+            "check that no other target has the imported keys",
+            f"{format_names(unreadable)} cannot be read",
+            f"see `rotator status {unreadable[0]}`",
+        )
+    return owners
+
+
+def _find_refusal(
+    snapshot: Snapshot, key_hash: str, account: Mapping[str, IssuedKey], owners: KeyOwners
+) -> str | None:
+    """Return why the customer cannot take a key over, with the next step, or None."""
+    target = snapshot.target
+    observed = snapshot.observed_ledger
+    if observed.error is not None:
+        return observed.error.describe(observed.error_detail)
+    if has_adopted(snapshot, key_hash):
+        return None
+    if (key := account.get(key_hash)) is None:
+        return f"the key was deleted, or is not an API key of this account. {_CLEAR_CELL_HINT}"
+    owner = owners.find_owner(key)
+    if owner.role is KeyRole.OF_ANOTHER:
+        return f"the key belongs to another installation of rotator. {_CLEAR_CELL_HINT}"
+    if owner.target not in (None, target.name, *target.sibling_targets):
+        return f"the key belongs to the target {owner.target}. {_CLEAR_CELL_HINT}"
+    if has_other_key(snapshot, key_hash):
+        return (
+            f"the customer already has another key at {target.secret.path}, which is never "
+            f"overwritten. Clear the cell, and run `rotator keys disable {key_hash[:12]}` once the "
+            "key in this row is no longer used"
+        )
+    if target.access is AccessState.ACTIVE and find_invalid_reason(key, snapshot.latest_now):
+        return (
+            f"the key {'is disabled' if key.disabled else 'has expired'}. Set the state to "
+            "suspended, or clear the cell to give the customer a new key"
+        )
+    return None
+
+
+def _build_existing_key(
+    customer: str, snapshot: Snapshot, key: IssuedKey, value: Secret
+) -> ExistingKey | None:
+    """Return what the import means for a verified key, or None if rotator has replaced the key."""
+    adopted = preview_adoption(snapshot, key)
+    if adopted.served is None or adopted.served.hash != key.hash:
+        return None
+    return ExistingKey(
+        customer,
+        snapshot.target,
+        key,
+        value,
+        is_adopted=has_adopted(snapshot, key.hash),
+        is_exempt=adopted.served.limit_kept,
+        first_rotation=forecast_first_rotation(adopted),
+    )
+
+
+def take_over_keys(context: Context, keys: Collection[ExistingKey], caller: Caller) -> int:
+    """Store and adopt the keys that are not managed yet, and return their number.
+
+    Raises:
+        ServiceError, AuditUnavailableError: a write failed. Earlier keys stay stored.
+    """
+    pending = [existing for existing in keys if not existing.is_adopted]
+    if not pending:
+        return 0
+    operator = current_operator()
+    finish_key = caller.start_task("Storing keys", len(pending))
+    try:
+        for existing in pending:
+            import_key(context, existing.target, existing.key, existing.value, operator=operator)
+            finish_key()
+    except BaseException:
+        caller.warn("the import is incomplete, and no customer was added. You can safely repeat it")
+        raise
+    return len(pending)
