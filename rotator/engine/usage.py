@@ -303,8 +303,10 @@ def collect_current_usage(
     with ThreadPoolExecutor(threads) as pool:
         list(pool.map(read_ledger, names))
     usage = _advance_usage_with_listing(previous, ledgers, account).with_unobserved_keys(ledgers)
-    # A removed target may have no marked key left, but its spending is in no other total.
-    spenders = (name for name in filter(is_requested, usage.targets) if name not in missing)
+    # A removed target may have no marked key left, but its spending is in no other total. That
+    # needs the stored readings of keys: without them, its keys already count as unmanaged.
+    candidates = usage.targets if previous is not None and previous.keys else account.keys_by_target
+    spenders = (name for name in filter(is_requested, candidates) if name not in missing)
     reported = (*ledgers, *(name for name in spenders if _has_spent_this_month(usage, name)))
     spent = {name: usage.get_target_spending(name) for name in (*reported, UNMANAGED_KEYS_TARGET)}
     return replace(

@@ -7,6 +7,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.clock import SystemClock
+from rotator.core.keys.marker import KeyMarker
+from rotator.engine.storage.usage_reports import KEY_USAGE_NAME
 from tests.support.application import NAME, POLICY
 from tests.support.customers import GROUP, key_of
 from tests.support.stand import Stand
@@ -63,3 +65,22 @@ def test_a_removed_customer_is_reported_after_the_key_is_deleted(
     assert stand.issued()[key_hash]["deleted"]
     stand.sandbox.vault.write("customers", {"bolt": {}})
     assert spent_by_name(stand, "--by", "customer") == {"customers/acme": 9.0}
+
+
+def test_a_removed_target_is_not_counted_twice_without_the_readings_of_keys(removed: Stand) -> None:
+    removed.write([])
+    removed.sandbox.account.delete_key(
+        f"Bearer {removed.sandbox.management_key}", removed.served("other")
+    )
+    removed.times.shift += timedelta(days=1)
+    removed.call("run", "--once")  # stores the daily report, which has only totals
+    removed.sandbox.vault.write(f"rotator/spend/{KEY_USAGE_NAME}", {"damaged": True})
+    report = removed.document("spend")
+    assert report["other_keys"]["spent"] + sum(row["spent"] for row in report["spending"]) == 10.0
+
+
+def test_a_marked_key_is_reported_without_its_ledger_and_stored_readings(stand: Stand) -> None:
+    stand.install()
+    stand.make_key(str(KeyMarker("test", "0123456789abcdef", "lost", "1" * 16)))
+    stand.sandbox.account.spend(next(iter(stand.issued())), 4.0)
+    assert spent_by_name(stand) == {"lost": 4.0}
