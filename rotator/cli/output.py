@@ -119,7 +119,16 @@ def print_csv(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     writer = csv.writer(sys.stdout, lineterminator="\n")
     writer.writerow(header)
     for row in rows:
-        writer.writerow([_escape_formulas(cell) if isinstance(cell, str) else cell for cell in row])
+        writer.writerow(map(_format_csv_cell, row))
+
+
+def _format_csv_cell(cell: object) -> object:
+    """Escape text, and write out a number such as ``1e-05``, which billing systems misread."""
+    if isinstance(cell, float) and "e" in repr(cell):
+        from decimal import Decimal  # imported lazily, to keep `--help` fast
+
+        return f"{Decimal(repr(cell)):f}"
+    return _escape_formulas(cell) if isinstance(cell, str) else cell
 
 
 def _escape_formulas(text: str) -> str:
