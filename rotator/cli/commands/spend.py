@@ -12,10 +12,27 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import csv_option, json_option, over_option
 from rotator.cli.common.session import pass_session, resolve_names, terminal_caller
-from rotator.cli.output import echo, print_csv, print_json, print_table, print_terminal_hint, warn
-from rotator.core.formatting import format_money, format_names, format_timestamp, pluralize
+from rotator.cli.output import (
+    echo,
+    is_terminal,
+    print_csv,
+    print_json,
+    print_table,
+    print_terminal_hint,
+    short_hash,
+    warn,
+)
+from rotator.core.formatting import (
+    format_limit,
+    format_money,
+    format_names,
+    format_timestamp,
+    pluralize,
+)
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import TargetState
+from rotator.core.spending.unmanaged import UnmanagedKey
+from rotator.core.spending.usage import SpendAmount
 from rotator.services.account.spend import (
     Grouping,
     NoSpendReportError,
@@ -26,6 +43,7 @@ from rotator.services.account.spend import (
 )
 
 _MAX_MISSING_WARNINGS = 3
+_MAX_KEYS_ON_TERMINAL = 40
 _MONTH_PATTERN = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
 
 
@@ -61,6 +79,9 @@ def spend(
     A target's spending includes all keys that it has had, even deleted ones. With NAME, report only
     that target or group of customers. For a single target with a spending limit, the last line shows
     how much of the limit is used.
+
+    With `openrouter.warn_unmanaged_keys`, this month's report also lists the keys that no target
+    manages, except with NAME, --by or --csv.
 
     A past week or month has a report only if the daemon or `rotator run --once` ran around the end
     of that period. The figures in such a report are final. Amounts are in US dollars, and days
@@ -110,6 +131,7 @@ def spend(
         )
         print_csv(header, ([report.period, *_csv_cells(row)] for row in report.rows))
     else:
+        _print_unmanaged_keys(report.unmanaged_keys or [], show_all=over is not None)
         _print_report(report, by, include_other_keys=not names)
     if not as_json:
         _print_caveats(report, include_other_keys=as_csv and not names)
@@ -169,8 +191,11 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
             they describe the key that is closest to its limit
         at_least: true if the amount is a lower bound, because a key was deleted outside rotator
             before its final usage was recorded
-        counted_for: for a shared key, the target to which the spending is attributed
+        counted_for: for a shared key, or the key of a removed target, the target to which the spending is attributed
         other_keys: what the account's other keys spent
+        unmanaged_keys: each key that no target manages, with OpenRouter's figures for that key. Do
+            not add them to the other amounts, which include them. Null without
+            `openrouter.warn_unmanaged_keys`, with a name, by customer or group, and for a past period
         missing: targets that the total omits, because their ledgers cannot be read
     """
     return {
@@ -190,11 +215,47 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
             "spent": round(report.other_keys.credits, 6),
             "byok": round(report.other_keys.byok, 6),
         },
+        "unmanaged_keys": None
+        if report.unmanaged_keys is None
+        else [_unmanaged_key_to_json(row) for row in report.unmanaged_keys],
         "missing": [
             {"name": name, "reason": str(finding.reason), "detail": finding.sentence}
             for name, finding in sorted(report.missing.items())
         ],
     }
+
+
+def _unmanaged_key_to_json(row: UnmanagedKey) -> dict[str, Any]:
+    key = row.key
+    spent = SpendAmount(key.credits.monthly or 0.0, key.byok.monthly or 0.0)
+    return {
+        "hash": key.hash,
+        **_amounts_to_json(SpendRow(key.name, spent, key.credits.daily, key.credits.weekly)),
+        "allowance": row.allowance.to_json() if row.allowance else None,
+        "counted_for": row.former_target,
+    }
+
+
+def _print_unmanaged_keys(rows: list[UnmanagedKey], *, show_all: bool) -> None:
+    """Print a row for each key. On a terminal, a long list is shortened unless `show_all`."""
+    if not rows:
+        return
+    shown = rows if show_all or not is_terminal() else rows[:_MAX_KEYS_ON_TERMINAL]
+    has_byok = any(row.key.byok.monthly for row in shown)
+    header = ["UNMANAGED KEY", "NAME", "TODAY", "THIS MONTH"]
+    header += ["BYOK"] * has_byok + ["LIMIT", "OF LIMIT"]
+    lines = []
+    for row in shown:
+        key = row.key
+        amounts = [key.credits.daily, key.credits.monthly] + [key.byok.monthly] * has_byok
+        name = f"{key.name} (counted for {row.former_target})" if row.former_target else key.name
+        limit = "none" if key.limit is None else format_limit(key.limit, key.limit_reset)
+        share = "-" if row.limit_share is None else f"{row.limit_share:.0%}"
+        lines.append([short_hash(key.hash), name, *map(format_money, amounts), limit, share])
+    print_table(header, lines, right_aligned=range(2, len(header)))
+    if len(shown) < len(rows):
+        echo(f"... and {len(rows) - len(shown)} more, see `rotator keys --all`")
+    echo()
 
 
 def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool) -> None:
@@ -218,11 +279,16 @@ def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool
     at_least = "at least " if any(row.is_lower_bound for row in rows) else ""
     total = at_least + format_money(sum(row.spent.credits for row in rows))
     so_far = " so far" if report.end is None else ""
+    other_total = format_money(report.other_keys.credits)
+    if report.unmanaged_keys and not rows:
+        echo(f"{report.period}: all unmanaged keys spent {other_total} so far.")
+        return
     echo(f"{report.period}: {pluralize(len(rows), by)} spent {total}{so_far}.")
     if include_other_keys and report.other_keys.credits:
-        echo(
-            f"Other keys of the account spent {format_money(report.other_keys.credits)}. `rotator keys` lists them."
-        )
+        # `rotator keys` has only this month's figures.
+        needs_hint = report.end is None and not report.unmanaged_keys
+        hint = " `rotator keys` lists them." if needs_hint else ""
+        echo(f"Other keys of the account spent {other_total}.{hint}")
     names_by_key_owner: dict[str, list[str]] = {}
     for row in sorted(rows, key=lambda row: row.name):
         if row.key_owner is not None:

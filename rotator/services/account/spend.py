@@ -12,6 +12,7 @@ from rotator.core.customers.group import first_related_groups
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.model.actions import Finding
+from rotator.core.spending.unmanaged import UnmanagedKey, find_unmanaged_keys
 from rotator.core.spending.usage import (
     UNMANAGED_KEYS_TARGET,
     Allowance,
@@ -52,6 +53,11 @@ class SpendRequest:
     last_week: bool = False
     month: str | None = None
     min_limit_percent: int | None = None
+
+    def includes_share(self, limit_share: float | None) -> bool:
+        """Return whether a row with this fraction of its limit passes `min_limit_percent`."""
+        percent = self.min_limit_percent
+        return percent is None or (limit_share is not None and limit_share >= percent / 100)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +119,7 @@ class SpendReport:
         end: the exclusive end of the period, or None if the period is not over.
         missing: by target name, why a target has no row.
         other_keys: the spending of the account's keys that belong to no target.
+        unmanaged_keys: the keys that no target manages, or None if the report does not list them.
     """
 
     period: str
@@ -121,6 +128,7 @@ class SpendReport:
     rows: list[SpendRow] = field(default_factory=list)
     missing: Mapping[str, Finding] = field(default_factory=dict)
     other_keys: SpendAmount = field(default_factory=SpendAmount)
+    unmanaged_keys: list[UnmanagedKey] | None = None
 
 
 def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendReport:
@@ -158,7 +166,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
 
     with open_runtime(config, Mode.SPEND, caller) as runtime:
         if period is None or period == format_period_name("monthly", now):
-            report = _compute_current_month(runtime, now, is_requested, caller.warn)
+            report = _compute_current_month(runtime, request, now, is_requested, caller.warn)
         else:
             report = _read_closed_period(runtime, period, is_requested)
     rows = _merge_rows_by_name(replace(row, name=row_name(row.name)) for row in report.rows)
@@ -175,10 +183,7 @@ def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]
     The highest spending comes first. The filter also drops rows that have no limit. A group's row
     has no allowance.
     """
-    if (percent := request.min_limit_percent) is not None:
-        rows = [
-            row for row in rows if row.limit_share is not None and 100 * row.limit_share >= percent
-        ]
+    rows = [row for row in rows if request.includes_share(row.limit_share)]
     if request.grouping == "group":
         rows = _merge_rows_by_name(
             row
@@ -191,6 +196,7 @@ def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]
 
 def _compute_current_month(
     runtime: Runtime,
+    request: SpendRequest,
     now: datetime,
     is_requested: Callable[[str], bool],
     warn: Callable[[str], None],
@@ -226,8 +232,15 @@ def _compute_current_month(
         if name != UNMANAGED_KEYS_TARGET
     ]
     unmanaged = _monthly_amount(usage.get_target_spending(UNMANAGED_KEYS_TARGET))
-    return SpendReport(
+    report = SpendReport(
         format_period_name("monthly", now), month_start, None, rows, missing, unmanaged
+    )
+    is_whole_account = not request.names and request.grouping == "target"
+    if not (is_whole_account and runtime.config.openrouter.warn_unmanaged_keys):
+        return report
+    key_rows = find_unmanaged_keys(keys.values(), usage, [target.name for target in targets])
+    return replace(
+        report, unmanaged_keys=[row for row in key_rows if request.includes_share(row.limit_share)]
     )
 
 

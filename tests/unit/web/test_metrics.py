@@ -13,8 +13,11 @@ import pytest
 from prometheus_client import ProcessCollector
 
 from rotator import __version__
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import SpendingReading
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason, TargetState
+from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET, ZERO_SPEND, UsageSnapshot
 from rotator.errors import AuditUnavailableError
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.metrics import (
@@ -258,3 +261,15 @@ def test_each_old_name_in_the_changelog_has_a_successor_that_is_measured(clock: 
 
 def test_the_content_type_is_the_one_that_prometheus_expects() -> None:
     assert CONTENT_TYPE.startswith("text/plain; version=0.0.4")
+
+
+@pytest.mark.parametrize(("days_ago", "expected"), [(0, 7.5), (40, 0)])
+def test_this_month_s_spending_of_unmanaged_keys_has_its_own_metric(
+    clock, days_ago, expected
+) -> None:
+    context = fleet(0).state(clock).context
+    reading = SpendingReading(NOW - days_ago * DAY, SpendCounters(7.5, 7.5, 7.5, 7.5), ZERO_SPEND)
+    context.fleet.usage.store(UsageSnapshot(reading.seen_at, {UNMANAGED_KEYS_TARGET: reading}))
+    samples = scrape(fleet(0), clock, context=context)
+    assert value(samples, "rotator_unmanaged_spent_dollars") == expected
+    assert value(samples, "rotator_spent_dollars") == 0
