@@ -244,6 +244,12 @@ def find_url_problem(url: Secret) -> str:
     return _describe_invalid_url("the URL", url, problems) if destination is None else ""
 
 
+def find_service_name(url: Secret) -> str:
+    """Return the name of a destination's service, such as "Slack", or "" for an invalid URL."""
+    destination, _ = _load_destination(url)
+    return ", ".join(str(service.service_name) for service in destination or ())
+
+
 def send_to_url(url: Secret, title: str, text: str) -> str:
     """Send a notification to a destination that is not configured. Return why it failed, or ""."""
     destination, problems = _load_destination(url)

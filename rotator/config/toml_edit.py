@@ -79,8 +79,8 @@ def remove_table(text: str, path: KeyPath) -> str:
             before = _LAST_BLANK_LINE.sub("", before)
         text = before + after
     # An array or a table may have existed only through the headers of its elements.
-    if not expected[str(path[0])] and not any(_list_statements(text, path[:1])):
-        del expected[str(path[0])]
+    if not expected.get(str(path[0])) and not any(_list_statements(text, path[:1])):
+        expected.pop(str(path[0]), None)
     return _verify(text, expected, path)
 
 

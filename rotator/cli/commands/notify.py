@@ -1,4 +1,4 @@
-"""``rotator notify``: add a destination of notifications, or send a test notification."""
+"""``rotator notify``: add, list, remove and test the destinations of notifications."""
 
 from __future__ import annotations
 
@@ -9,13 +9,19 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
-from rotator.cli.common.preview import require_confirmation
+from rotator.cli.common.preview import print_rows, require_confirmation
 from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, print_table, warn
 from rotator.config.parsers import strip_quotes
 from rotator.config.secrets import MAX_SECRET_BYTES
 from rotator.core.formatting import pluralize
 from rotator.secret import Secret
+from rotator.services.run.destinations import (
+    PING_ID,
+    DestinationRemoval,
+    list_destinations,
+    remove_destination,
+)
 from rotator.services.run.notifications import (
     add_destination,
     may_daemon_be_running,
@@ -31,6 +37,7 @@ def notify() -> None:
     \b
     Examples:
       rotator notify add
+      rotator notify list
       rotator notify test
     """
 
@@ -85,6 +92,73 @@ def _read_url() -> Secret:
         content = sys.stdin.buffer.read(2 * MAX_SECRET_BYTES) if sys.stdin else b""
         text = content.decode("utf-8-sig", errors="replace")
     return Secret(strip_quotes(text.strip()))
+
+
+@notify.command("list")
+@pass_session
+def list_(session: CliSession) -> None:
+    """List the destinations and the ping, without their secret URLs.
+
+    \b
+    Examples:
+      rotator notify list
+    """
+    destinations = list(list_destinations(session.load_config()))
+    if destinations:
+        rows = ((entry.id, entry.service, str(entry.source)) for entry in destinations)
+        print_table(("ID", "SERVICE", "URL IN"), rows)
+    if all(entry.id == PING_ID for entry in destinations):
+        echo("No notifications are set up. To hear about problems, run `rotator notify add`.")
+
+
+@notify.command(context_settings={"allow_extra_args": True})
+@click.argument("destination_id", required=False, metavar="[ID]")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@pass_session
+def remove(session: CliSession, *, destination_id: str | None, yes: bool) -> None:
+    """Remove a destination, or the ping.
+
+    ID is a destination's number or `ping`, as `rotator notify list` shows it. You can omit it if the
+    list has only one entry. If rotator saved the URL in a private file that is no longer needed,
+    the command deletes that file too.
+
+    \b
+    Examples:
+      rotator notify remove 2
+      rotator notify remove ping
+
+    \b
+    Exit codes:
+      0  the destination is removed
+      1  you declined, or the configuration could not be written
+      2  there is no such ID, or the configuration cannot be changed
+    """
+    if click.get_current_context().args:
+        raise click.UsageError("give one ID at a time, because the later numbers then change")
+    config = session.load_config()
+
+    def confirm(removal: DestinationRemoval) -> None:
+        destination = removal.destination
+        echo(f"This removes {_format_name(removal)} from {config.source}")
+        fate = "is deleted" if removal.deleted_file else "is not changed"
+        print_rows(
+            (("Service", destination.service), ("URL in", f"{destination.source}, which {fate}"))
+        )
+        if removal.is_last:
+            warn("no other destination is left, so rotator will not notify you of problems")
+        require_confirmation(InterruptFlag(), yes=yes)
+
+    removal = remove_destination(config, destination_id, terminal_caller(), confirm)
+    echo(f"Removed {_format_name(removal)}.")
+    if removal.destination.id == PING_ID:
+        echo("Pause or delete the dead man's switch, or it will report that rotator has stopped.")
+    if removal.may_daemon_be_running:
+        echo("If a daemon runs this configuration, restart it to apply the change.")
+
+
+def _format_name(removal: DestinationRemoval) -> str:
+    destination_id = removal.destination.id
+    return "the ping" if destination_id == PING_ID else f"destination {destination_id}"
 
 
 @notify.command()

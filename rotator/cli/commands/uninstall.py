@@ -15,12 +15,13 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
 from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, short_hash, warn
 from rotator.config import Config
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
 from rotator.services.common.errors import CancelledError
-from rotator.services.schedule.lookup import find_schedules
+from rotator.services.schedule import lookup
+from rotator.services.schedule.remove import describe_removable
 from rotator.services.uninstall.remaining_keys import OldKeyEntry, RemainingKey
 from rotator.services.uninstall.vault import VaultLeftovers
 from rotator.services.uninstall.workflow import (
@@ -46,13 +47,14 @@ _UNINSTALL_COMMANDS = {
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
-    """Remove rotator's state. Keys that are in use keep working.
+    """Remove rotator's state and schedule. Keys that are in use keep working.
 
-    Stop the daemon or remove the schedule first. The command lists what it will remove, and asks for
+    If you run a daemon, stop it first. The command lists what it will remove, and asks for
     confirmation. If it is interrupted, run it again.
 
-    It removes rotator's own data in the store, and deletes old keys that no application uses. It keeps
-    the current keys, the secrets that contain them, the customer lists and the audit trail.
+    It removes the schedule that `rotator service install` wrote for this configuration, and rotator's
+    own data in the store. It also deletes old keys that no application uses. It keeps the current
+    keys, the secrets that contain them, the customer lists and the audit trail.
 
     Save the output: it lists the keys that remain at OpenRouter, and the commands that remove the
     program and, with Vault, its policies.
@@ -68,22 +70,25 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
         _print_plan(config, preview_uninstall(config, caller))
         return exit_codes.DONE
     callbacks = UninstallCallbacks(
-        on_plan=partial(_print_plan, config),
+        # The keys that remain are listed afterwards, with their whole hashes.
+        on_plan=partial(_print_plan, config, is_brief=True),
+        on_schedule_removed=lambda description: echo(f"removed the schedule ({description})"),
         on_old_keys_changed=lambda target, actions: echo(f"{target}: {actions}"),
         on_old_keys_remaining=partial(_print_remaining_keys, config),
         on_other_keys_remaining=_print_other_keys,
-        on_documents_removed=lambda count: echo(
-            f"removed {pluralize(count, 'document')} from the store"
-        ),
+        on_documents_removed=lambda _: echo("removed rotator's state from the store"),
     )
+
+    def confirm(plan: UninstallPlan | None, schedules: Sequence[str]) -> bool:
+        return is_confirmed(_format_question(plan, schedules), yes=yes)
+
     try:
-        leftovers = remove_installation(
-            config, caller, lambda _: is_confirmed("Remove it?", yes=yes), callbacks
-        )
+        leftovers = remove_installation(config, caller, confirm, callbacks)
     except CancelledError:
         warn("nothing was removed (without a terminal, add --yes)")
         return exit_codes.FAILURE
     _print_database_notice(config)
+    _print_credentials_notice(config)
     if commands := [*_vault_cleanup_commands(leftovers), *_host_cleanup_commands(config)]:
         echo("To remove the rest, run:")
     for command in commands:
@@ -91,34 +96,50 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     return exit_codes.DONE
 
 
+def _format_question(plan: UninstallPlan | None, schedules: Sequence[str]) -> str:
+    """Return a question that names everything that the answer deletes."""
+    subjects = ["the schedule"] if schedules else []
+    if plan is not None:
+        if plan.due_keys:
+            subjects.append(f"up to {pluralize(len(plan.due_keys), 'old key')}")
+        subjects.append("rotator's state")
+    *others, last = subjects
+    return f"Permanently delete {', '.join(others)}{' and ' if others else ''}{last}?"
+
+
 def _warn_about_schedules(config: Config) -> None:
-    """Name each schedule that is still installed, because its next run would undo the removal."""
-    for schedule in find_schedules(config.source):
+    """Name each schedule that rotator did not write, and therefore does not remove."""
+    path = lookup.resolve_config(config.source)
+    for schedule in lookup.find_manual_schedules(path, lookup.detect_host()):
         warn(
-            f"{schedule.description} still runs rotator, which would resume rotating keys: "
-            f"{schedule.removal}"
+            f"{schedule.description} still runs rotator, which would start again or report its "
+            f"state as lost: {schedule.removal}"
         )
 
 
-def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
+def _print_plan(config: Config, plan: UninstallPlan | None, *, is_brief: bool = False) -> None:
     """Print what uninstalling will remove and what it will keep.
 
-    A `plan` of None means that there is no stored state.
+    A `plan` of None means that there is no stored state. `is_brief` shortens the hashes.
     """
+    schedules = describe_removable(config.source)
     if plan is None:
         echo(f"rotator has no data at {config.backend.state}")
+        _print_item("the schedule will be removed", schedules)
         _warn_about_schedules(config)
         return
     echo("This will be removed permanently:")
-    documents = pluralize(plan.document_count, "document")
-    echo(f"- rotator's own data: {documents} at {config.backend.state}")
+    _print_item("the schedule", schedules)
+    echo(f"- rotator's state: {pluralize(plan.document_count, 'record')} at {config.backend.state}")
     _print_item(
         f"including the data of targets that are not in {config.source} (another configuration may still use them)",
         plan.unconfigured_targets,
     )
-    _print_old_keys("- old keys, unless an application still uses them", plan.due_keys)
+    _print_old_keys(
+        "- old keys, unless an application still uses them", plan.due_keys, is_brief=is_brief
+    )
     echo("This will be kept:")
-    _print_old_keys("- old keys", plan.kept_keys)
+    _print_old_keys("- old keys", plan.kept_keys, is_brief=is_brief)
     if plan.served_targets:
         # This is the only list that is shortened: it needs no action, and the removal names each key.
         targets = format_names(plan.served_targets, _MAX_SERVED_TARGETS_LISTED)
@@ -135,10 +156,11 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
         "customer lists. Edits, end dates and temporary limits will no longer be applied",
         [path for group in config.groups for path in group.members],
     )
+    lists = "the customer lists and " if config.groups else ""
     for store in config.backend.directories:
         echo(f"- the secrets' files, from which applications read their keys: {store}", indent=4)
         echo(
-            "- the database, with the customer lists and earlier versions of the secrets. "
+            f"- the database, with {lists}earlier versions of the secrets. "
             f"Applications do not need it: {store}/rotator.db",
             indent=4,
         )
@@ -154,13 +176,16 @@ def _print_item(text: str, names: Sequence[str]) -> None:
         echo(f"- {text}: {', '.join(names)}", indent=4)
 
 
-def _print_old_keys(heading: str, entries: Sequence[OldKeyEntry]) -> None:
+def _print_old_keys(
+    heading: str, entries: Sequence[OldKeyEntry], *, is_brief: bool = False
+) -> None:
     """Print each key with its hash, which the API takes, and its name, which the console shows."""
     if entries:
         echo(f"{heading} (target, hash, state, name):")
     for entry in entries:
         state = "disabled" if entry.is_disabled else "enabled"
-        cells = [entry.target, entry.key.hash, state, "-" if entry.name is None else entry.name]
+        key_hash = short_hash(entry.key.hash) if is_brief else entry.key.hash
+        cells = [entry.target, key_hash, state, "-" if entry.name is None else entry.name]
         if entry.key.compromised:
             advice = "do not enable it again" if entry.is_disabled else "delete it now"
             cells.append(f"(compromised: {advice})")
@@ -196,12 +221,23 @@ def _print_other_keys(keys: Sequence[RemainingKey]) -> None:
 def _print_database_notice(config: Config) -> None:
     """Say that the embedded store's database still contains keys, and can be deleted."""
     databases = (store / "rotator.db" for store in config.backend.directories)
+    lists = " or you want to keep the customer lists" if config.groups else ""
     for database in filter(Path.exists, databases):
         echo(
             f"{database} still contains API keys, and applications do not need it. Unless another "
-            "configuration uses this store or you want to keep the customer lists, you can delete it, "
+            f"configuration uses this store{lists}, you can delete it, "
             "together with rotator.db-wal and rotator.db-shm if they exist."
         )
+
+
+def _print_credentials_notice(config: Config) -> None:
+    """Name what remains at other services: the management key, and the dead man's switch."""
+    echo(
+        f"The management key ({config.openrouter.management_key}) is kept. Unless something else "
+        "uses it, delete it there and in OpenRouter's console."
+    )
+    if config.notify is not None and config.notify.ping is not None:
+        echo("Pause or delete the dead man's switch, or it will report that rotator has stopped.")
 
 
 def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:

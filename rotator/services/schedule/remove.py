@@ -72,6 +72,14 @@ def remove_schedule(config: Path, confirm: Callable[[Sequence[str]], bool]) -> R
     return RemoveResult(descriptions, tuple(warnings))
 
 
+def describe_removable(config: Path) -> list[str]:
+    """Return the description of each entry that `remove_schedule` would remove."""
+    if is_run_by_wrapper(os.environ):
+        return []
+    installed = lookup.list_installed(lookup.detect_host())
+    return [entry.description for _, entry in installed if entry.config == resolve_config(config)]
+
+
 def _list_installed(schedulers: Sequence[Scheduler]) -> list[tuple[Scheduler, InstalledSchedule]]:
     """Return all installed entries. Only the first scheduler, the one in use, must be readable."""
     installed = []

@@ -17,7 +17,7 @@ from rotator.secret import Secret
 from rotator.services.add.config_edit import parse_edited, refuse_uneditable
 from rotator.services.add.config_file import ensure_replaceable, read_config, write_config
 from rotator.services.add.model import AddRefusedError
-from rotator.services.generate.references import format_setting
+from rotator.services.generate.references import find_secret_references, format_setting
 from rotator.services.setup.files import locate_private_file, save_private_file
 
 
@@ -42,6 +42,10 @@ class SecretEdit:
 
     def apply(self, text: str, file: Path) -> str:
         """Return the configuration's text with the reference to `file`."""
+        references = find_secret_references(parse(text.encode(), self.config))
+        # The list may still name a deleted file, whose name the new secret has taken.
+        if any(path[:-1] == self.setting and ref.file == file for path, ref in references.items()):
+            return text
         edit = append_element if self.is_list else set_value
         return edit(text, self.setting, {"file": str(file)})
 

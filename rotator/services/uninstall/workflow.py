@@ -1,8 +1,8 @@
-"""Plans an uninstall, asks for confirmation, and removes old keys and then all state documents."""
+"""Plans an uninstall, asks for confirmation, and removes the schedule, old keys and all state."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -32,6 +32,7 @@ from rotator.services.common.connection import (
 )
 from rotator.services.common.errors import CancelledError
 from rotator.services.common.selection import config_entry_name
+from rotator.services.schedule.remove import describe_removable, remove_schedule
 from rotator.services.uninstall.remaining_keys import (
     OldKeyEntry,
     RemainingKey,
@@ -88,6 +89,7 @@ class UninstallCallbacks:
 
     Attributes:
         on_plan: takes the plan, or None if this installation has no stored state.
+        on_schedule_removed: takes the description of a schedule.
         on_old_keys_changed: takes a target's name and a summary of what was done to its old keys.
         on_old_keys_remaining: takes the old keys that stay at OpenRouter, if there are any.
         on_other_keys_remaining: takes the served and untracked keys, which stay too.
@@ -95,6 +97,7 @@ class UninstallCallbacks:
     """
 
     on_plan: Callable[[UninstallPlan | None], None] = lambda _: None
+    on_schedule_removed: Callable[[str], None] = lambda _: None
     on_old_keys_changed: Callable[[str, str], None] = lambda *_: None
     on_old_keys_remaining: Callable[[tuple[OldKeyEntry, ...]], None] = lambda _: None
     on_other_keys_remaining: Callable[[tuple[RemainingKey, ...]], None] = lambda _: None
@@ -114,14 +117,17 @@ def preview_uninstall(config: Config, caller: Caller) -> UninstallPlan | None:
 def remove_installation(
     config: Config,
     caller: Caller,
-    confirm: Callable[[UninstallPlan], bool],
+    confirm: Callable[[UninstallPlan | None, Sequence[str]], bool],
     callbacks: UninstallCallbacks,
 ) -> VaultLeftovers:
-    """Remove due old keys and all state, and return what an administrator has to remove.
+    """Remove the schedule, due old keys and all state. Return what an administrator has to remove.
 
-    After an interruption or a failure, another call continues the work. If there is no state,
-    nothing is confirmed or removed. Old keys stay if there is no liveness record, or if the
-    management key is rejected. With the embedded store, the result is empty.
+    After an interruption or a failure, another call continues the work. Old keys stay if there is
+    no liveness record, or if the management key is rejected. With the embedded store, the result is
+    empty.
+
+    Args:
+        confirm: takes the plan and the descriptions of the schedules, unless there is neither.
 
     Raises:
         CancelledError: `confirm` returned False.
@@ -143,9 +149,13 @@ def remove_installation(
                     caller,
                 )
             )
+    schedules = describe_removable(config.source)
+    if (plan is not None or schedules) and not confirm(plan, schedules):
+        raise CancelledError
+    if schedules:  # first, because a run without the state would report that state as lost
+        for description in remove_schedule(config.source, lambda _: True).removed:
+            callbacks.on_schedule_removed(description)
     if plan is not None:
-        if not confirm(plan):
-            raise CancelledError
         with open_runtime(config, Mode.UNINSTALL, caller) as runtime:
             _execute_plan(runtime, plan, caller, callbacks)
     if config.vault is None:

@@ -1,4 +1,4 @@
-"""`status`, `check` and `uninstall` say whether a schedule is missing or still installed."""
+"""`status`, `check` and `add` say whether a schedule is missing or still installed."""
 
 from __future__ import annotations
 
@@ -33,18 +33,12 @@ def test_a_missing_or_stale_record_names_the_command(stand, machine) -> None:
         assert ADVICE in last_run_check(stand)["hint"]
 
 
-def test_an_installed_schedule_is_named_until_it_is_removed(embedded, machine) -> None:
+def test_an_installed_schedule_is_named_before_its_first_run(embedded, machine) -> None:
     embedded.call("rotate", "--all")
     embedded.call("service", "install", "--yes")
     advice = "wait for the next scheduled run (a line in the crontab of ada)"
     assert advice in embedded.call("status").stdout
     assert advice in last_run_check(embedded)["hint"]
-    removal = f"run `rotator --config {embedded.path} service remove`"
-    for option in ("--dry-run", "--yes", "--yes"):
-        result = embedded.call("uninstall", option)
-        assert (result.exit_code, removal in result.stderr) == (0, True), result.output
-    embedded.call("service", "remove", "--yes")
-    assert "still runs" not in embedded.call("uninstall", "--dry-run").output
 
 
 def test_add_names_the_command_until_a_schedule_is_installed(embedded, machine) -> None:

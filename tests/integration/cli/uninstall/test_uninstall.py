@@ -32,7 +32,7 @@ def test_uninstall_lists_confirms_and_removes_state_but_keeps_keys_in_use(stand:
     keys, before = stand.issued(), left(stand)
     result = stand.call("uninstall", "--dry-run")
     assert result.exit_code == 0
-    assert f"{len(before) - 1} documents at secret/rotator" in result.stdout
+    assert f"{len(before) - 1} records at secret/rotator" in result.stdout
     assert "contain them: billing, search" in result.stdout
     assert re.search("search  [0-9a-f]{64}  enabled", result.stdout)
     assert stand.call("uninstall").exit_code == 1  # There is no terminal to confirm on.
