@@ -30,6 +30,7 @@ from rotator.core.model.actions import Plan
 from rotator.core.planner.status import RetiringKeyStatus, ServedKeyUse, TargetStatus
 from rotator.core.reasons import Reason
 from rotator.core.scheduling.durations import format_duration
+from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS, is_exemption_temporary
 from rotator.core.target import NO_EXPIRY, KeySettings
 
 _HashFormat = Callable[[str], str]
@@ -177,7 +178,9 @@ def _format_served_use(use: ServedKeyUse, now: datetime) -> str:
 def _limit_lines(status: TargetStatus, served: ServedKey) -> Iterator[tuple[str, str]]:
     """Yield the served key's limit, and its origin if that is not the configuration."""
     limit = status.limit
-    if served.limit_kept:
+    if is_exemption_temporary(status.target, served):
+        yield "limit", f"the adopted key keeps its own limit {UNTIL_EXEMPTION_ENDS}"
+    elif served.limit_kept:
         yield "limit", "the key keeps its current limit until the next rotation"
     elif limit is not None and limit.amount is not None and status.target.key.limit is None:
         yield "limit", f"{format_limit(limit.amount, limit.reset)} (set on the key at OpenRouter)"

@@ -21,7 +21,7 @@ before one is removed.
 8. Record keys that have this target's marker but are missing from the ledger.
 9. Record warnings about the spending limit and about BYOK spending.
 10. Deactivate or resume the target (`deactivation`). A deactivated target stops here.
-11. Correct the limits of the target's keys.
+11. End a customer's exemption from the limit, and correct the limits of the target's keys.
 12. Deliver a newly served key: update the files and run the hooks (`delivery`).
 13. Handle an operator's rollback (`rollback`), adoption or delivery. Such a request stops here.
 14. Rotate if the served key is invalid, compromised or due (`rotation`).
@@ -125,6 +125,7 @@ from rotator.core.rules.restrictions import (
 )
 from rotator.core.rules.shared_keys import plan_record_other_refs
 from rotator.core.spending.byok import plan_byok_warning
+from rotator.core.spending.exemptions import plan_exemption_end
 from rotator.core.spending.limits import plan_limits, request_budget_lookups
 from rotator.core.spending.thresholds import check_limit_exhausted, plan_limit_warning
 
@@ -225,7 +226,11 @@ def _choose_plan(snapshot: Snapshot) -> Plan:
             return (
                 _plan_clear_failure(snapshot, step_plan) if step is plan_deactivation else step_plan
             )
-    if step_plan := plan_limits(snapshot) or plan_delivery(snapshot):
+    if (
+        step_plan := plan_exemption_end(snapshot)
+        or plan_limits(snapshot)
+        or plan_delivery(snapshot)
+    ):
         return replace(
             step_plan,
             findings=_merge_findings(step_plan.findings, _collect_standing_findings(snapshot)),

@@ -20,6 +20,7 @@ from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding, NeedKeyLookup, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.spending.exemptions import build_unenforced_budget
 from rotator.core.spending.limits import (
     Budget,
     build_served_key_budget,
@@ -50,6 +51,8 @@ class BudgetUsage:
         resets_at: when the limit next resets, or None if it never does.
         uncounted_byok: BYOK spending since the last reset that the limit does not count.
         is_exhausted: whether the limit is reached, which it can be with less than a cent left.
+        is_enforced: False while a customer's adopted key is exempt from the limit. Its spending is
+            included, but does not reduce `remaining`.
     """
 
     spent_this_month: float = 0.0
@@ -60,6 +63,7 @@ class BudgetUsage:
     resets_at: datetime | None = None
     uncounted_byok: float = 0.0
     is_exhausted: bool = False
+    is_enforced: bool = True
 
     @property
     def spent_fraction(self) -> float:
@@ -90,14 +94,22 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
     remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
     if key is not None and key.limit is not None:
         remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))
+    if budget is not None:
+        remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
+    unenforced = build_unenforced_budget(snapshot)
+    budget = unenforced or budget
     if budget is None or budget.limit_amount == inf:
         return BudgetUsage(remaining=remaining)
-    remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
     reset = budget.limit.reset
-    resets_at = get_limit_period_end(reset, snapshot.earliest_now)
-    byok, is_spent = budget.uncounted_byok, budget.is_exhausted()
     return BudgetUsage(
-        0.0, budget.reported_spent, budget.limit_amount, reset, remaining, resets_at, byok, is_spent
+        spent_against_limit=budget.reported_spent,
+        limit=budget.limit_amount,
+        reset=reset,
+        remaining=remaining,
+        resets_at=get_limit_period_end(reset, snapshot.earliest_now),
+        uncounted_byok=budget.uncounted_byok,
+        is_exhausted=budget.is_exhausted(),
+        is_enforced=unenforced is None,
     )
 
 

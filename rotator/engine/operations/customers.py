@@ -10,7 +10,13 @@ from rotator.core.ledger import edits
 from rotator.core.model.actions import NeedKeyListing, NeedKeyLookup, ObservationNeed
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.spending.exemptions import (
+    UNTIL_EXEMPTION_ENDS,
+    build_unenforced_budget,
+    is_exemption_temporary,
+)
 from rotator.core.spending.thresholds import describe_exhausted_limit
 from rotator.core.target import AccessState, OverLimitAction
 from rotator.engine.observation.ledgers import read_ledger
@@ -47,19 +53,28 @@ def apply_customer_settings(operation: Operation) -> Outcome:
         return outcome
     # A daemon would notice a changed limit in its next key listing. Look the keys up now instead.
     observation = observe(context, target)
-    needs: tuple[ObservationNeed, ...] = tuple(
-        NeedKeyLookup(key.hash) for key in observation.snapshot.ledger.list_tracked_keys()
-    )
-    if target.key.over_limit is OverLimitAction.DISABLE:  # the planner decides that from a listing
+    keys = observation.snapshot.ledger.list_tracked_keys()
+    needs: tuple[ObservationNeed, ...] = tuple(NeedKeyLookup(key.hash) for key in keys)
+    # A deactivation is decided from a listing. The end of an exemption takes several steps, and
+    # only a listing is kept from one step to the next.
+    is_exempt = any(is_exemption_temporary(target, key) for key in keys)
+    if is_exempt or target.key.over_limit is OverLimitAction.DISABLE:
         needs = (NeedKeyListing(),)
     satisfy_needs(context, observation, needs)
-    served = observation.snapshot.ledger.served
-    detail = describe_exhausted_limit(observation.snapshot)
-    if served is not None and served.limit_kept:
-        detail = f"the limit applies from the next key: run `rotator rotate {target.name}` to apply it now"
+    detail = _describe_limit(observation.snapshot)
     result = check(reconcile(context, target, observation=observation))
     outcome = run_until(operation, None, check) if result is None else result
     return replace(outcome, detail=outcome.detail or detail)
+
+
+def _describe_limit(snapshot: Snapshot) -> str:
+    """Return a note if the limit is already spent or does not apply to a key, and otherwise ""."""
+    if (unenforced := build_unenforced_budget(snapshot)) is not None:
+        stays_exempt = unenforced.is_exhausted()
+        return f"the adopted key keeps its own limit {UNTIL_EXEMPTION_ENDS}" if stays_exempt else ""
+    if snapshot.served is not None and snapshot.served.limit_kept:
+        return f"the limit applies from the next key: run `rotator rotate {snapshot.target.name}` to apply it now"
+    return describe_exhausted_limit(snapshot)
 
 
 def resume_customer(operation: Operation, sibling_targets: Iterable[str] = ()) -> Outcome:

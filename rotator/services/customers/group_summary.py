@@ -14,6 +14,7 @@ from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import Ledger
 from rotator.core.planner.status import TargetStatus, count_customers
 from rotator.core.reasons import Reason
+from rotator.core.spending.exemptions import is_exemption_temporary
 from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.customers.customer_list import CustomerList
@@ -48,6 +49,8 @@ class GroupSummary:
         warnings: printed like `notes`, but without effect on the exit code.
         is_observed: whether each customer was observed. Otherwise the summary relies on the key
             listing, which does not show what the customers' secrets contain.
+        exempt: the ids of the customers whose ledger was read, and shows an adopted key to which
+            the limit is yet to be applied.
     """
 
     name: str
@@ -59,6 +62,7 @@ class GroupSummary:
     notes: tuple[str, ...]
     warnings: tuple[str, ...] = ()
     is_observed: bool = True
+    exempt: tuple[str, ...] = ()
 
     @property
     def is_healthy(self) -> bool:
@@ -193,6 +197,15 @@ def _awaits_first_key(status: TargetStatus) -> bool:
     return ledger.served is None and ledger.foreign is None and not has_had_key
 
 
+def _is_exempt(status: TargetStatus) -> bool:
+    """Return whether an active customer has an enabled key that is temporarily exempt."""
+    if status.ledger is None or status.access is not AccessState.ACTIVE:
+        return False
+    old_keys = (key for key in status.ledger.retiring if key.disabled_at is None)
+    keys = filter(None, (status.served, *old_keys))
+    return any(is_exemption_temporary(status.target, key) for key in keys)
+
+
 def resolve_roster_statuses(
     group: Group,
     roster: Roster,
@@ -275,4 +288,5 @@ def summarize_group(
         served_by=served_by_sibling,
         notes=tuple(map(str, customer_list.warnings())),
         warnings=tuple(customer_list.ignored_stop_warnings(stopped)),
+        exempt=tuple(customer for customer, status in served_here.items() if _is_exempt(status)),
     )

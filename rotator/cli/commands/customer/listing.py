@@ -132,6 +132,8 @@ def _format_remaining(customer: ListedCustomer) -> str:
         return f"see {customer.served_by}"
     if usage is None:
         return "?"
+    if not usage.is_enforced:
+        return "limit not enforced yet"
     if usage.remaining:
         return "no limit" if usage.remaining == inf else format_money(usage.remaining)
     is_exhausted = customer.access is AccessState.ACTIVE and usage.spent_fraction >= 1

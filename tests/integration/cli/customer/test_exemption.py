@@ -1,0 +1,52 @@
+"""A customer's key that had already spent the limit at its adoption is exempt only for a while."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from tests.support.clock import shift_system_clock
+from tests.support.customers import GROUP, PLANS
+from tests.support.existing_keys import hash_of, make_key, record_of, run
+from tests.support.stand import FIELD
+
+pytestmark = pytest.mark.usefixtures("fixed_date")
+
+
+@pytest.fixture(params=["served", "old"])
+def key(request, stand) -> str:
+    """The adopted key of a customer who has spent $60 on a plan of $50."""
+    stand.write([], policy='every = "365d"\ngrace = "60d"', more=GROUP + PLANS)
+    key = make_key(stand, 60)
+    stand.sandbox.vault.write("keys/acme", {FIELD: key})
+    assert "keeps its own limit until a reset" in run(
+        stand, "customer", "add", "acme", "--plan", "pro"
+    )
+    if request.param == "old":
+        run(stand, "rotate", "acme")
+    run(stand, "run", "--once")
+    assert record_of(stand, key)["limit"] == 500
+    return key
+
+
+def test_the_true_spending_is_shown_until_the_limit_applies_at_the_reset(stand, key, monkeypatch):
+    assert "120% limit not enforced yet" in run(stand, "customer", "list")
+    checks = stand.document("check")["checks"]
+    (note,) = (check for check in checks if "adopted key" in check["detail"])
+    assert (note["ok"], note["warning"]) == (True, False)
+
+    stand.times.shift = timedelta(days=17)
+    shift_system_clock(stand.times.shift, monkeypatch.setattr)
+    run(stand, "run", "--once")
+    assert record_of(stand, key)["limit"] == 50
+    stand.sandbox.account.spend(hash_of(key), 20)
+    assert "40% $30" in run(stand, "customer", "list")
+    assert "adopted key" not in run(stand, "check")
+
+
+def test_a_new_limit_applies_immediately_only_if_it_is_above_the_spending(stand, key):
+    for limit, expected in (("55", 500), ("100", 100)):
+        output = run(stand, "customer", "set", "acme", "--limit", limit, "--until", "friday")
+        assert record_of(stand, key)["limit"] == expected
+        assert ("keeps its own limit" in output) is (expected == 500)
