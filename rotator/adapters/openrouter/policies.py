@@ -15,6 +15,7 @@ from rotator.adapters.openrouter.attachments import (
     start_countdown,
 )
 from rotator.adapters.openrouter.errors import SERVICE, RequestResult
+from rotator.adapters.openrouter.keys import KeyParser
 from rotator.adapters.openrouter.listing import PAGE_OVERLAP_ROWS, PAGE_SIZE
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
@@ -74,11 +75,24 @@ class PoliciesApi:
             try:
                 summaries += self._list_policies_of_kind(kind, workspace, time_left)
             except RejectedError as error:
-                if error.status != 404:
+                is_personal = error.status == 400 and self._is_personal_account(time_left)
+                if error.status != 404 and not is_personal:
                     raise
                 if kind is AttachmentKind.BUDGET_POLICY:
-                    return ()  # the organization does not have guardrail policies
+                    return ()  # the account does not have guardrail policies
         return tuple(dict.fromkeys(summaries))
+
+    def _is_personal_account(self, time_left: Callable[[], float]) -> bool:
+        """Return whether the account is known to be personal, which explains a 400 for policies.
+
+        In an organization, ignoring the error could take a budget from the next key.
+        """
+        parse = partial(KeyParser().parse_caller_key, uses_management_key=True)
+        try:
+            caller = self._request("read the account's type", "/key", parse, {}, time_left())
+        except (RejectedError, UnauthorizedError):
+            return False
+        return caller.is_personal_account
 
     def _list_beta_policies(
         self, kind: AttachmentKind, workspace: str | None, seconds: float

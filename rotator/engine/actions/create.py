@@ -10,7 +10,7 @@ from rotator.core.keys.restrictions import Restriction, describe_restrictions, f
 from rotator.core.planner.rotation import find_predecessor
 from rotator.engine.actions.attempt import ActionAttempt, Candidate
 from rotator.engine.context import Context, log
-from rotator.errors import RejectedError, ServiceError
+from rotator.errors import PersonalAccountError, RejectedError, ServiceError
 
 CREATOR_ADVICE = (
     "if OpenRouter rejects the old key's creator, set `key.inherit_creator = false` "
@@ -59,9 +59,10 @@ def create_key(
 ) -> tuple[Candidate, NewKeySpec]:
     """Create a key, and return it with the specification that OpenRouter accepted.
 
-    Unless the rotation `can_wait`, a request that is rejected as invalid is repeated without
-    optional fields, and their loss is reported. Each further request is safe, because a rejection
-    proves that no key was created.
+    If a rejection shows that the account is personal, the request is repeated without the creator.
+    Unless the rotation `can_wait`, any other request that is rejected as invalid is repeated
+    without optional fields, and their loss is reported. Each further request is safe, because a
+    rejection proves that no key was created.
 
     Raises:
         ServiceError: the request failed. A rejection as invalid has advice on the inherited fields
@@ -74,6 +75,10 @@ def create_key(
         try:
             minted = attempt.context.issuer.create(request)
         except RejectedError as error:
+            is_personal = isinstance(error, PersonalAccountError)
+            if is_personal and spec.creator_user_id and attempt.claim_seconds_left() > 0:
+                # Nothing is lost, because such an account has no members.
+                return create_key(attempt, replace(spec, creator_user_id=None), can_wait=can_wait)
             if error.status not in _INVALID_REQUEST_STATUSES:
                 raise
             fallback = next(fallbacks, None)

@@ -98,10 +98,19 @@ def test_an_organization_keeps_the_creator(user, account_type):
     assert application_key(user)["creator_user_id"] == "user_ann"
 
 
-def test_a_leak_on_a_personal_account_of_unknown_type_loses_nothing(user):
+@pytest.mark.parametrize("organization_id", [None, ORGANIZATION_ID])
+def test_a_400_for_policies_means_none_only_on_a_personal_account(user, organization_id):
+    user.add(user.env)
+    fail(user, "/guardrails/policies/*", 400)
+    user.run("check", code=1 if organization_id else 0)
+    rotate_or_explain(user, "/guardrails/policies/budget")
+
+
+def test_a_personal_account_of_unknown_type_rotates_and_loses_nothing(user):
     user.add(user.env)
     user.account.deviations.organization_id_missing = True
-    assert "`key.inherit_creator = false`" in user.run("rotate", "billing", code=1)
+    assert "creator" not in user.run("rotate", "billing")
+    assert user.keys_in(user.env) != [user.key]
     assert "creator" not in leak(user).rpartition("->")[2]
     assert user.account.works(application_key(user)["hash"])
     user.run("status")
