@@ -268,6 +268,8 @@ class Database:
             connection.execute("PRAGMA secure_delete = ON")
             # A commit must survive a power failure: rotator disables keys because of it.
             connection.execute("PRAGMA synchronous = FULL")
+            # On macOS, a plain fsync leaves the data in the drive's cache.
+            connection.execute("PRAGMA fullfsync = ON")
             connection.execute(f"PRAGMA cache_size = -{_PAGE_CACHE_KIB}")
             has_schema = self._has_schema(connection, operation)
             # Also for an existing database, because a backup from `VACUUM INTO` has no log.
