@@ -11,6 +11,9 @@ from pathlib import Path
 _HASHED_CERT_FILENAME = re.compile(r"[0-9a-f]{8}\.\d+")
 """The hashed file names under which OpenSSL looks up certificates in a directory."""
 
+FileSignature = tuple[int, int, int] | None
+"""The inode, modification time and size of a file, or None if the file is missing."""
+
 
 def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
     """Return a TLS context that trusts the system's certificate authorities, or only those given.
@@ -43,6 +46,26 @@ def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
     else:
         context.load_verify_locations(cafile=authorities)
     return context
+
+
+def read_file_signature(file: Path) -> FileSignature:
+    """Return what changes when a file is replaced, or when a directory gains or loses a file."""
+    try:
+        file_stat = file.stat()
+    except OSError:
+        return None
+    return file_stat.st_ino, file_stat.st_mtime_ns, file_stat.st_size
+
+
+def locate_authorities(authorities: Path | None) -> list[Path]:
+    """Return the files and directories from which `create_tls_context` loads certificates."""
+    if authorities is not None:
+        return [authorities]
+    paths = ssl.get_default_verify_paths()
+    return [
+        Path(os.environ.get(paths.openssl_cafile_env) or paths.openssl_cafile),
+        Path(os.environ.get(paths.openssl_capath_env) or paths.openssl_capath),
+    ]
 
 
 def describe_authorities_error(error: OSError) -> str:

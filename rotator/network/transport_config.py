@@ -11,7 +11,12 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 from rotator.errors import ConfigurationError, Problem
 from rotator.network.failures import NetworkAdvice, build_setting_advice, describe_network_error
-from rotator.network.tls import create_tls_context, describe_authorities_error
+from rotator.network.tls import (
+    create_tls_context,
+    describe_authorities_error,
+    locate_authorities,
+    read_file_signature,
+)
 from rotator.network.urls import format_origin, is_http_url
 
 _VARIABLES_BY_SCHEME = {"https": ("HTTPS_PROXY", "ALL_PROXY"), "http": ("HTTP_PROXY", "ALL_PROXY")}
@@ -48,6 +53,7 @@ class TransportConfig:
         self.proxy_headers: dict[str, str] = {}
         self.proxy_url = proxy
         self._ca_cert = ca_cert
+        self._signatures = {path: read_file_signature(path) for path in locate_authorities(ca_cert)}
         self._address = address
         self._advice = advice or build_setting_advice(service)
         # The configuration allows no proxy for Vault without TLS.
@@ -71,6 +77,12 @@ class TransportConfig:
             problem = describe_authorities_error(error)
         if problem:  # raised here, so that the library's exception is not attached
             raise ConfigurationError((f"{service}.ca_cert: {ca_cert}: {problem}",))
+
+    def is_outdated(self, proxy: str | None) -> bool:
+        """Return whether the proxy's URL or the trusted certificates have changed."""
+        return proxy != self.proxy_url or any(
+            read_file_signature(path) != signature for path, signature in self._signatures.items()
+        )
 
     def describe_error(self, error: BaseException, timeout_seconds: float) -> Problem:
         """Return the cause of a network error, and the next step.

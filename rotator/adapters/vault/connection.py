@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any
@@ -32,9 +33,11 @@ from rotator.adapters.vault.errors import (
     interpret_response,
     is_node_unavailable,
 )
+from rotator.adapters.vault.throttle import QuotaThrottle
 from rotator.errors import ConfigurationError, ServiceError
 from rotator.network.connector import DEPRIORITIZED_ADDRESSES, connect
 from rotator.network.deadline import DeadlineResponse
+from rotator.network.tls import FileSignature, read_file_signature
 from rotator.network.transport_config import TransportConfig
 from rotator.network.urls import parse_host_and_port
 from rotator.ports import Clock
@@ -103,6 +106,7 @@ class VaultConnection:
         self._wait_budget = wait_budget
         self._avoided_nodes: tuple[str, ...] = ()
         self._cluster_down = False
+        self._throttle = QuotaThrottle(clock, wait_budget)
         self._timeout = settings.timeout.total_seconds()
         self._tls_file_signatures = self._stat_tls_files()
         self._session = self._open_session()
@@ -145,8 +149,8 @@ class VaultConnection:
     ) -> VaultResponse:
         """Send a request and return its response.
 
-        If the node is unavailable, a read is retried on a new connection. A write is sent only
-        once.
+        If the node is unavailable, a read is retried on a new connection. A write is repeated only
+        if a rate limit quota has rejected it.
 
         Args:
             operation: a short name of the request, for messages.
@@ -162,10 +166,11 @@ class VaultConnection:
             OutcomeUnknownError: the request is a write, and may have taken effect.
         """
         namespace = None if root_namespace else self._settings.namespace
+        attempt = partial(
+            self._send_once, operation, call, token, namespace, changes=changes, absent=absent
+        )
         for _ in self.attempts():
-            result = self._send_once(
-                operation, call, token, namespace, changes=changes, absent=absent
-            )
+            result = self._throttle.send(attempt, self._timeout)
             error = result if isinstance(result, ServiceError) else None
             unavailable = error is not None and is_node_unavailable(error)
             if unavailable or (error is not None and (error.status or 500) >= 500):
@@ -227,18 +232,16 @@ class VaultConnection:
         """
         signatures = self._stat_tls_files()
         with suppress(ConfigurationError):
-            if (
-                signatures != self._tls_file_signatures
-                or self._settings.proxy() != self._transport_config.proxy_url
-            ):
+            is_outdated = self._transport_config.is_outdated(self._settings.proxy())
+            if signatures != self._tls_file_signatures or is_outdated:
                 self._session = self._open_session()
                 self._tls_file_signatures = signatures
         return self._session
 
-    def _stat_tls_files(self) -> list[tuple[int, int, int] | None]:
-        """Return the `_file_signature` of each configured TLS file, to detect a replacement."""
-        files = (self._settings.ca_cert, self._settings.client_cert, self._settings.client_key)
-        return [_file_signature(file) for file in files if file is not None]
+    def _stat_tls_files(self) -> list[FileSignature]:
+        """Return the signatures of the client certificate and its key, to detect a replacement."""
+        files = (self._settings.client_cert, self._settings.client_key)
+        return [read_file_signature(file) for file in files if file is not None]
 
     def _open_session(self) -> _HvacSession:
         """Load the TLS and proxy settings, and return a session with a new connection pool."""
@@ -345,15 +348,6 @@ def _describe_certificate_error(error: Exception) -> str:
     if isinstance(error, ssl.SSLError) or not isinstance(error, OSError):
         return "is not a usable PEM certificate or key"
     return error.strerror or "cannot be read"
-
-
-def _file_signature(file: Path) -> tuple[int, int, int] | None:
-    """Return the inode, mtime and size to detect a replaced file, or None if it is missing."""
-    try:
-        file_stat = file.stat()
-    except OSError:
-        return None
-    return file_stat.st_ino, file_stat.st_mtime_ns, file_stat.st_size
 
 
 class _RequestState(threading.local):

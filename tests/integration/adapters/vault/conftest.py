@@ -36,6 +36,11 @@ class ManualClock:
         raise AssertionError("the adapter does not wait")
 
 
+class SkippingClock(ManualClock):
+    def sleep(self, seconds: float) -> None:
+        self.seconds += seconds
+
+
 Connect = Callable[..., VaultClient]
 
 

@@ -18,7 +18,7 @@ from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret, SecretFields
 from rotator.wait_budget import WaitBudget
 from tests.e2e.proxy import Proxy, Response
-from tests.integration.adapters.vault.conftest import Connect, ManualClock
+from tests.integration.adapters.vault.conftest import Connect, ManualClock, SkippingClock
 from tests.integration.adapters.vault.raw_vault import RawVault, errors, value, written
 from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
 
@@ -37,11 +37,6 @@ UNAVAILABLE = {
     "no leader": rejection(500, "local node not active but active cluster node not found"),
     "redirect": Response(307, {"Location": "http://127.0.0.1:1/"}, b""),
 }
-
-
-class SkippingClock(ManualClock):
-    def sleep(self, seconds: float) -> None:
-        self.seconds += seconds
 
 
 @pytest.fixture(scope="module")
@@ -140,7 +135,9 @@ def test_a_write_stays_in_doubt_if_its_repetition_is_rejected(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     before = value(2, {"KEY": "before"})
-    vault.will(errors(503, "Vault is sealed"), before, errors(429, "rate limit"), before)
+    vault.will(
+        errors(503, "Vault is sealed"), before, errors(429, "rate limit", retry_after="60"), before
+    )
     with pytest.raises(OutcomeUnknownError):
         store.write("secret/a", FIELDS, cas=2)
 

@@ -529,7 +529,7 @@ def test_the_current_token_is_used_until_it_expires_while_logins_fail(
         (errors(400, "invalid role or secret ID"), UnauthorizedError),
         (errors(403, "permission denied"), UnauthorizedError),
         (errors(404, "no handler for route"), UnauthorizedError),
-        (errors(429, "rate limit quota exceeded"), TransientError),
+        (errors(429, "rate limit quota exceeded", retry_after="60"), TransientError),
         (errors(500, "internal error"), TransientError),
         (errors(503, "Vault is sealed"), TransientError),
         (page(403), TransientError),
