@@ -35,6 +35,27 @@ user: 10001
 # Additional fields of the pod spec, such as nodeSelector, tolerations, affinity or imagePullSecrets.
 pod: {}
 
+# Additional labels and annotations of the pods. The labels that select the pods cannot be changed.
+podLabels: {}
+podAnnotations: {}
+
+# Additional environment variables, in the format of a container's `env`:
+#   extraEnv:
+#     - name: HTTPS_PROXY
+#       value: http://proxy.example.com:3128
+extraEnv: []
+
+serviceAccount:
+  # Set this to false to use an existing service account.
+  create: true
+  # By default, the name of the release. Vault's role must list it in bound_service_account_names.
+  name: ""
+
+# For a parent chart, which can test `enabled` with `condition: rotator.enabled`, and passes `global`
+# to every dependency. This chart reads neither.
+enabled: true
+global: {}
+
 # The namespaces of backends that read /allowances. If set, the chart creates the Service
 # RELEASE-allowances. Their pods then also reach the metrics, and the status page if it is enabled.
 backendNamespaces: []

@@ -8,8 +8,26 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .Release.Name }}-{{ sha256sum .Values.config | trunc 10 }}
 {{- end }}
 
+{{- /* `helm upgrade --reuse-values` omits the defaults of values that an earlier chart lacked. */}}
+{{- define "rotator.serviceAccount" -}}
+{{ (.Values.serviceAccount).name | default .Release.Name | quote }}
+{{- end }}
+
+{{- define "rotator.podMetadata" -}}
+labels:
+  {{- range $name, $value := merge (include "rotator.labels" . | fromYaml) (.Values.podLabels | default dict) }}
+  {{ quote $name }}: {{ quote $value }}
+  {{- end }}
+{{- with .Values.podAnnotations }}
+annotations:
+  {{- range $name, $value := . }}
+  {{ quote $name }}: {{ quote $value }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "rotator.pod" -}}
-serviceAccountName: {{ .Release.Name }}
+serviceAccountName: {{ include "rotator.serviceAccount" . }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 # Longer than daemon.shutdown_grace, in which the current step is finished.
@@ -52,6 +70,10 @@ containers:
         port: http
       periodSeconds: 5
       timeoutSeconds: 5
+    {{- end }}
+    {{- with .Values.extraEnv }}
+    env:
+      {{- toYaml . | nindent 6 }}
     {{- end }}
     resources:
       {{- toYaml .Values.resources | nindent 6 }}

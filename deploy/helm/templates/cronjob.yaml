@@ -16,8 +16,7 @@ spec:
       activeDeadlineSeconds: 3600
       template:
         metadata:
-          labels:
-            {{- include "rotator.labels" . | nindent 12 }}
+          {{- include "rotator.podMetadata" . | nindent 10 }}
         spec:
           restartPolicy: Never
           {{- include "rotator.pod" . | nindent 10 }}

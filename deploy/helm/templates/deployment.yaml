@@ -12,8 +12,7 @@ spec:
       {{- include "rotator.labels" . | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "rotator.labels" . | nindent 8 }}
+      {{- include "rotator.podMetadata" . | nindent 6 }}
     spec:
       {{- include "rotator.pod" . | nindent 6 }}
 {{- end }}

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from rotator.config import Config, SecretSource, parse
-from rotator.config.schema import TokenAuth
+from rotator.config.schema import AppRoleAuth, TokenAuth
 from rotator.config.toml_edit import set_value
 from rotator.config.toml_positions import KeyPath
 from rotator.services.common.errors import InvalidRequestError
@@ -67,6 +67,13 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
     adapted = parse(text.encode(), config.source)
     list_path_steps = list_systemd_steps if platform is Platform.SYSTEMD else list_container_steps
     steps = (*_list_steps(config, adapted), *list_path_steps(adapted))
+    has_approle = config.vault is not None and isinstance(config.vault.auth, AppRoleAuth)
+    if has_approle and platform is Platform.KUBERNETES:
+        # Replacing it would lock out a cluster whose Vault has no Kubernetes authentication.
+        setting = set_value("auth = {}", ("auth",), _choose_login(platform)).strip()
+        steps += (
+            f"the AppRole login is kept: to use the pod's service account instead, replace it in [vault] with `{setting}`",
+        )
     return ServiceConfig(GeneratedFile("config.toml", text), steps)
 
 

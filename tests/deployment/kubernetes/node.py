@@ -34,7 +34,8 @@ if words[:1] == ["--namespace"]:
     verb = words[2]
     if verb == "exec":
         inside = words[words.index("--") + 1:]
-        os.execvp("docker", ["docker", "exec", "{first}", *inside])
+        options = ["--interactive"] if "--stdin" in words else []
+        os.execvp("docker", ["docker", "exec", *options, "{first}", *inside])
     if verb == "logs":
         os.execvp("docker", ["docker", "logs", "{first}"])
     if verb == "delete" and "deployment" in " ".join(words):

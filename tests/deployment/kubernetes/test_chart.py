@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import subprocess
 import textwrap
 from collections.abc import Callable
@@ -110,6 +111,47 @@ def test_what_helm_renders_is_valid(helm: Helm, variant: str, version: str) -> N
     assert len(built_in) >= 3
     for document in built_in:
         kubernetes_validate.validate(document, version, strict=True)
+
+
+@pytest.mark.parametrize("variant", ["plain", "job"])
+def test_the_pods_get_the_cluster_s_labels_annotations_account_and_variables(helm, variant):
+    documents = rendered(
+        helm,
+        *VARIANTS[variant],
+        r"podLabels.team=blue,podLabels.mesh=false,podLabels.app\.kubernetes\.io/name=other",
+        "podAnnotations.inject=false",
+        "serviceAccount.name=keys",
+        "extraEnv[0].name=TZ,extraEnv[0].value=UTC",
+    )
+    pod = pod_template(documents)
+    selector = only_manifest(documents, "NetworkPolicy")["spec"]["podSelector"]["matchLabels"]
+    assert pod["metadata"]["labels"] == {"team": "blue", "mesh": "false", **selector}
+    assert pod["metadata"]["annotations"] == {"inject": "false"}
+    assert pod["spec"]["containers"][0]["env"] == [{"name": "TZ", "value": "UTC"}]
+    assert pod["spec"]["serviceAccountName"] == "keys"
+    assert only_manifest(documents, "ServiceAccount")["metadata"]["name"] == "keys"
+
+
+def test_the_service_account_is_created_unless_that_is_turned_off(helm):
+    assert "kind: ServiceAccount" not in helm("template", "serviceAccount.create=false").stdout
+    earlier_values = "serviceAccount=null,podLabels=null,podAnnotations=null,extraEnv=null"
+    assert rendered(helm, earlier_values) == rendered(helm)
+
+
+def test_a_copy_of_the_folder_renders_as_a_dependency(kubectl, config, tmp_path):
+    shutil.copytree(CHART, tmp_path / "charts/rotator", symlinks=True)
+    dependency = {"name": "rotator", "version": "*", "condition": "rotator.enabled"}
+    parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    command = [
+        str(kubectl.with_name("helm")),
+        "template",
+        str(tmp_path),
+        "--set=global.region=eu,rotator.image=rotator:1,rotator.prometheusRule.enabled=true",
+        f"--set-file=rotator.config={config}",
+    ]
+    assert "- alert:" in containers.run_program(command).stdout
+    assert not containers.run_program([*command, "--set=rotator.enabled=false"]).stdout.strip()
 
 
 def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Path) -> None:

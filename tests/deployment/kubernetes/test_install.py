@@ -190,6 +190,14 @@ def test_an_upgrade_in_the_middle_of_a_rotation_loses_nothing(
     assert eventually(lambda: working == known(), "each key is served or on its way out", 60)
 
 
+def test_a_leaked_key_is_replaced_from_inside_a_pod(installed: ClusterInstallation) -> None:
+    leaked = installed.served()
+    (installed.shell.folder / "leaked.txt").write_text(leaked)
+    installed.follow_guide(until="rotator leaked")
+    assert "OpenRouter rejects the key now" in installed.output_of("rotator leaked")
+    assert installed.served() != leaked
+
+
 def test_the_rest_of_the_guide_changes_the_configuration_and_uninstalls(
     installed: ClusterInstallation,
 ) -> None:

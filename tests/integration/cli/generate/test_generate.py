@@ -213,6 +213,15 @@ def test_a_token_file_that_an_agent_renews_can_be_kept(config: Path) -> None:
     assert adapted["vault"]["auth"] == {"method": "token", "token": {"file": "/run/token"}}
 
 
+def test_kubernetes_keeps_an_approle_login_and_prints_the_alternative(config: Path) -> None:
+    from_token = tomllib.loads(generate(config, "service-config", "--for", "kubernetes").stdout)
+    config.write_text(generate(config, "service-config").stdout)
+    result = generate(config, "service-config", "--for", "kubernetes")
+    assert tomllib.loads(result.stdout)["vault"]["auth"]["method"] == "approle"
+    (setting,) = re.findall(r"AppRole login is kept.*`(.*)`", result.stderr)
+    assert tomllib.loads(setting)["auth"] == from_token["vault"]["auth"]
+
+
 def test_the_embedded_store_must_move_and_is_refused_on_kubernetes(config: Path) -> None:
     config.write_text(CONFIG.replace("BACKEND", STORE))
     result = generate(config, "service-config")
