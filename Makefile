@@ -28,7 +28,7 @@ help:  ## list these targets
 PIP_INSTALL = $(BIN)/python -m pip install --no-compile --quiet --disable-pip-version-check
 
 $(VENV)/.created:
-	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(f"Python 3.11 or newer is needed; $(PYTHON) is {v[0]}.{v[1]}" if v < (3, 11) else 0)'
+	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(f"Python 3.11 or newer is needed, but $(PYTHON) is {v[0]}.{v[1]}: name a newer one, as in make PYTHON=python3.13 $(MAKECMDGOALS)" if v < (3, 11) else 0)'
 	@echo "==> creating $(VENV)"
 	@$(PYTHON) -m venv $(VENV)
 	@touch $@
@@ -114,13 +114,14 @@ test-scheduled-changes: tools  ## apply scheduled changes to CHANGES (1000) of C
 coverage: tools  ## list the lines that `test` and `test-slow` never reach
 	$(PYTEST) -m "not full" --cov $(ARGS)
 
-bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports (20 minutes)
+bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports (25 minutes)
 	$(BIN)/python -m bench.start
 	$(BIN)/python -m bench.rotate
 	$(BIN)/python -m bench.daemon
 	$(BIN)/python -m bench.embedded rotations
 	$(BIN)/python -m bench.embedded memory
 	$(BIN)/python -m bench.one_target
+	$(BIN)/python -m bench.sign_up
 	$(BIN)/python -m bench.release
 
 lint: venv  ## check style, formatting, types, the direction of imports, workflows and the documentation

@@ -62,6 +62,12 @@ def pytest_collection():
         gc.enable()
 
 
+def pytest_itemcollected(item):
+    # An earlier release comes from the git history, which `make test` must not need.
+    if "released" in item.fixturenames:
+        item.add_marker(pytest.mark.slow)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport():
     return _fail_if_skipped((yield))

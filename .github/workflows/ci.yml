@@ -1,6 +1,8 @@
 name: CI
 
 on:
+  push:
+    branches: [main]
   pull_request:
   workflow_call:
 
@@ -26,4 +28,6 @@ jobs:
         with:
           fetch-depth: 0 # tests run the programs of earlier releases
           persist-credentials: false
+      # The workspace belongs to the runner's user, and git refuses another user's repository.
+      - run: chown -R 0:0 .
       - run: bash .ci/run

@@ -47,4 +47,6 @@ jobs:
         with:
           fetch-depth: 0 # tests run the programs of earlier releases
           persist-credentials: false
+      # The workspace belongs to the runner's user, and git refuses another user's repository.
+      - run: chown -R 0:0 .
       - run: make test-deployment ARGS="-m full"
