@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal
 
 from rotator.config import Config
-from rotator.core.formatting import pluralize
-from rotator.core.keys.model import IssuedKey, KeyLimit
+from rotator.core.formatting import find_closest_match, format_names, pluralize, quote_untrusted
+from rotator.core.keys.model import IssuedKey, KeyLimit, get_limit_period_start
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.core.target import LimitReset
 from rotator.engine.actions.direct import set_key_disabled, set_unmanaged_key_limit
@@ -26,6 +26,7 @@ from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
 _MAX_TARGETS_IN_MESSAGE = 3
+_SHORT_HASH_CHARS = 12
 
 _LIMIT_ADVICE = "use `rotator add --name {target} --limit AMOUNT`"
 _CUSTOMER_LIMIT_ADVICE = "use `rotator customer set` with --limit or --plan"
@@ -78,12 +79,18 @@ class KeyListEntry:
     def is_idle(self, duration: timedelta) -> bool:
         """Return whether the key is known to have been unused for at least `duration`.
 
-        A key that was never used counts from its creation. A key that has spent credits this month
-        is never idle. Neither is a key for which both times are unknown.
+        A key that was never used counts from its creation. A key is not idle if both times are
+        unknown, or if its spending shows that the time of its last use is outdated.
         """
-        last_activity = self.key.last_used_at or self.key.created_at
-        if last_activity is None or self.key.credits.monthly:
+        key = self.key
+        last_activity = key.last_used_at or key.created_at
+        if last_activity is None:
             return False
+        for period in ("daily", "weekly", "monthly"):
+            has_spent = key.credits.get_period_amount(period) or key.byok.get_period_amount(period)
+            start = get_limit_period_start(period, self.listed_at)
+            if has_spent and (key.last_used_at is None or key.last_used_at < start):
+                return False
         return self.listed_at - last_activity >= duration
 
     @property
@@ -98,9 +105,9 @@ class KeyListEntry:
 
 @dataclass(frozen=True, slots=True)
 class KeyStateRequest:
-    """A request to disable or enable the one key whose hash begins with `hash_prefix`."""
+    """A request to disable or enable the one key whose name or hash prefix is `reference`."""
 
-    hash_prefix: str
+    reference: str
     disabled: bool
 
 
@@ -121,14 +128,14 @@ class KeyStateResult:
 
 @dataclass(frozen=True, slots=True)
 class KeyLimitRequest:
-    """A request to set the limit of the one key whose hash begins with `hash_prefix`.
+    """A request to set the limit of the one key whose name or hash prefix is `reference`.
 
     Attributes:
         amount: the limit in US dollars, or None to remove the limit.
         reset: the limit's period, or None to keep the key's current period.
     """
 
-    hash_prefix: str
+    reference: str
     amount: float | None
     reset: LimitReset | Literal["never"] | None
 
@@ -176,14 +183,14 @@ def change_key_state(
         confirm: called before a key is disabled. Enabling a key needs no confirmation.
 
     Raises:
-        InvalidRequestError: the prefix matches no key, or several.
+        InvalidRequestError: the reference matches no key, or several.
         CancelledError: `confirm` returned False.
         KeyInUseError: the key belongs to a target, or a target could not be read.
         ServiceError, AuditUnavailableError: a request failed, or the change could not be audited.
     """
     mode = Mode.KEYS_DISABLE if request.disabled else Mode.KEYS_ENABLE
     with open_runtime(config, mode, caller) as runtime:
-        entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.hash_prefix)
+        entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.reference)
         if entry.key.disabled is request.disabled:
             return KeyStateResult(entry.key, changed=False)
         if request.disabled and not confirm(entry):
@@ -207,7 +214,7 @@ def change_key_limit(
             `change_key_state`.
     """
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
-        entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.hash_prefix)
+        entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.reference)
         if caller.has_terminal:  # do not ask about a change that would then be refused
             owners = find_owners(*runtime.load_targets(runtime.context()))
             _ensure_unused(owners, entry.key, Mode.KEYS_LIMIT)
@@ -262,15 +269,31 @@ def _list_entries(
     return sorted(entries, key=lambda entry: (-(entry.key.credits.monthly or 0), entry.key.name))
 
 
-def _select_entry(entries: Iterable[KeyListEntry], prefix: str) -> KeyListEntry:
-    """Return the only entry whose hash begins with the prefix, or raise `InvalidRequestError`."""
-    matches = [entry for entry in entries if entry.key.hash.startswith(prefix.lower())]
+def _select_entry(entries: Sequence[KeyListEntry], reference: str) -> KeyListEntry:
+    """Return the only entry with this name or hash prefix, or raise `InvalidRequestError`."""
+    matches = [entry for entry in entries if entry.key.hash.startswith(reference.lower())]
+    # A name such as "db" may also begin a hash. A hash as `rotator keys` shows it is no coincidence.
+    if not matches or len(reference) < _SHORT_HASH_CHARS:
+        hashes = {entry.key.hash for entry in matches}
+        matches += [
+            entry
+            for entry in entries
+            if entry.key.name == reference and entry.key.hash not in hashes
+        ]
     if len(matches) == 1:
         return matches[0]
-    subject = f"{len(matches)} keys have" if matches else "no key of the account has"
-    raise InvalidRequestError(
-        f"{subject} a hash that begins with {prefix!r}; see `rotator keys --all`"
-    )
+    criterion = f"the name {reference!r} or a hash that begins with it"
+    if matches:
+        candidates = [
+            f"{entry.key.hash[:_SHORT_HASH_CHARS]} {quote_untrusted(entry.key.name)}"
+            for entry in matches
+        ]
+        raise InvalidRequestError(
+            f"{len(matches)} keys have {criterion}, so pass one of their hashes: {format_names(candidates)}"
+        )
+    closest = find_closest_match(reference, (entry.key.name for entry in entries))
+    advice = f"did you mean {quote_untrusted(closest)}?" if closest else "see `rotator keys --all`"
+    raise InvalidRequestError(f"no key of the account has {criterion}; {advice}")
 
 
 def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:
@@ -279,7 +302,7 @@ def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:
     That includes an old key, another installation's key, and every key while a target is
     unreadable. `mode` only selects the advice in the message.
     """
-    owner, short_hash = owners.find_owner(key), key.hash[:12]
+    owner, short_hash = owners.find_owner(key), key.hash[:_SHORT_HASH_CHARS]
     advice = _ADVICE_FOR_MANAGED_KEYS.get((mode, owner.role), "")
     if mode is Mode.KEYS_LIMIT and "/" in (owner.target or ""):
         advice = _CUSTOMER_LIMIT_ADVICE

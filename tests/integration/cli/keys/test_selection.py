@@ -1,0 +1,39 @@
+"""Which keys a name or ``--idle`` selects."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from tests.support.unmanaged import make_key
+
+
+def test_a_key_is_selected_by_its_name_unless_that_is_ambiguous(stand) -> None:
+    key = make_key(stand, "Chat bot")
+    twins = [make_key(stand, "twin") for _ in range(2)]
+    make_key(stand, key[:3])
+    make_key(stand, key[:12])
+    assert stand.call("keys", "limit", "Chat bot", "5").exit_code == 0
+    assert stand.issued()[key]["limit"] == 5
+    assert stand.call("keys", "limit", key[:12], "6").exit_code == 0
+    for name, hint in (("twin", twins[1][:12]), (key[:3], key[:12]), ("chat bot", '"Chat bot"')):
+        result = stand.call("keys", "limit", name, "1")
+        assert (result.exit_code, hint in result.stderr) == (2, True), result.output
+    assert {name: data["limit"] for name, data in stand.issued().items() if data["limit"]} == {
+        key: 6
+    }
+
+
+@pytest.mark.usefixtures("fixed_date")
+def test_a_key_that_spent_earlier_this_month_is_idle(stand) -> None:
+    account = stand.sandbox.account
+    stand.times.shift = -timedelta(days=stand.times().day - 1)
+    idle, busy = (make_key(stand, name) for name in ("idle", "busy"))
+    account.spend(idle, 1)
+    account.spend(busy, 1)
+    stand.times.shift = timedelta()
+    account.deviations.last_used_at_frozen = True
+    account.spend(busy, 0, byok=1)
+    account.deviations.last_used_at_frozen = False
+    assert [key["name"] for key in stand.document("keys", "--idle", "7d")["keys"]] == ["idle"]
