@@ -56,15 +56,19 @@ class Fleet:
     services: Servers
     command: list[str]
 
-    def run(self, *arguments: str, stdin: str = "") -> tuple[float, str]:
+    def run(
+        self, *arguments: str, stdin: str = "", source: Path | None = None
+    ) -> tuple[float, str]:
         """Run a command that must succeed, and return its CPU time in seconds and its output.
 
-        The simulated account runs in this process, so its time is not included.
+        The simulated account runs in this process, so its time is not included. `source` is the
+        directory of the version to run.
         """
         before = children_cpu_seconds()
         result = subprocess.run(
             [*self.command, *arguments],
             env=self.services.environment,
+            cwd=source,
             input=stdin,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

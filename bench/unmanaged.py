@@ -1,8 +1,9 @@
-"""Compare idle runs with and without `warn_unmanaged_keys`, among 10,000 unmanaged keys.
+"""Compare idle runs among 10,000 unmanaged keys: with the previous release, and without monitoring.
 
 python -m bench.unmanaged
 
-Exits with 1 if the setting adds requests, notifies more than once, or costs over 1.2 times the CPU.
+Exits with 1 if this version or `warn_unmanaged_keys` adds requests or too much CPU time, or if more
+than one notification is sent.
 """
 
 from __future__ import annotations
@@ -10,16 +11,22 @@ from __future__ import annotations
 import sys
 import tempfile
 import threading
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from statistics import median
 from unittest.mock import patch
 
 from bench.fleet import Fleet
+from bench.release import MAX_RATIO, prepare_source, run_in_turns
 from bench.servers import Servers
 from rotator.sandbox.server import Sandbox
+from tests.compatibility.history import PREVIOUS, unpack
+from tests.support.paths import ROOT
 
 KEYS = 10_000
-MAX_RATIO = 1.2
+RUNS = 7
+MAX_SETTING_RATIO = 1.2
 
 
 class Receiver(BaseHTTPRequestHandler):
@@ -50,17 +57,34 @@ def main() -> None:
             key = sandbox.account.create_key(f"Bearer {sandbox.management_key}", settings)
             sandbox.account.spend(key["data"]["hash"], 0.0001 if number % 10 else 0.0008)
 
-        def measure(text: str) -> tuple[float, int]:
+        def measure(source: Path, text: str) -> tuple[float, int]:
             config.write_text(text)
             with patch.object(sandbox.account, "admit", wraps=sandbox.account.admit) as admit:
-                return fleet.run("run", "--once")[0], admit.call_count
+                return fleet.run("run", "--once", source=source)[0], admit.call_count
 
-        measure(on)  # The first run sends the notification, and is not idle.
-        runs = [measure(text) for text in (off, on, off, on)]
-    (seconds_off, requests_off), (seconds_on, requests_on) = min(runs[::2]), min(runs[1::2])
-    print(f"requests to OpenRouter: {requests_off} without the setting, {requests_on} with it")
-    print(f"notifications: {Receiver.count}; ratio of CPU time: {seconds_on / seconds_off:.2f}")
-    if requests_on > requests_off or Receiver.count != 1 or seconds_on > seconds_off * MAX_RATIO:
+        (releases := Path(folder) / "releases").mkdir()
+        previous = prepare_source(unpack(PREVIOUS, releases))
+        current = prepare_source(ROOT)
+        # The first run sends the notification and stores the day's records, so it is not idle.
+        measure(current, on)
+        variants = ((current, on), (previous, on), (current, off))
+        samples = run_in_turns([partial(measure, *variant) for variant in variants], RUNS)
+    (seconds, requests), *baselines = (
+        (median(cpu for cpu, _ in runs), max(count for _, count in runs)) for runs in samples
+    )
+    print(f"this version: {seconds:.2f} CPU seconds, {requests} requests to OpenRouter")
+    is_above_limit = Receiver.count != 1
+    limits = {"previous release": MAX_RATIO, "without the setting": MAX_SETTING_RATIO}
+    for (label, limit), (base_seconds, base_requests) in zip(
+        limits.items(), baselines, strict=True
+    ):
+        ratio = seconds / base_seconds
+        print(
+            f"{label}: {base_seconds:.2f} CPU seconds, {base_requests} requests; ratio {ratio:.2f}"
+        )
+        is_above_limit |= requests > base_requests or ratio > limit
+    print(f"notifications: {Receiver.count}")
+    if is_above_limit:
         sys.exit("above the limit")
 
 
