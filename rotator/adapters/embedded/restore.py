@@ -60,6 +60,7 @@ class StagedStore:
         self._store = StoreDirectory(settings.directory)
         self._settings = settings
         self._real_content: dict[str, bytes] = {}
+        self._missing_content: dict[str, bytes] = {}
 
     def receive(self, stream: BinaryIO, log: Path | None) -> BackupContent:
         """Read and verify the backup. Raises `InvalidBackupError` or `ServiceError`."""
@@ -114,6 +115,18 @@ class StagedStore:
                     damaged[path] = Secret(file.data.decode(errors="replace"))
         return SurvivingFiles(frozenset(intact), damaged)
 
+    def recreate_missing_files(self, paths: Iterable[str]) -> set[str]:
+        """Let `install` write the missing files of these secrets, and return their paths.
+
+        This is for secrets that no target uses, whose files no later run would write.
+        """
+        with self._open() as database, database.reading(_OPERATION) as connection:
+            for path in paths:
+                if not os.path.lexists(self._store.path / f"{path}{FILE_SUFFIX}"):
+                    query = "SELECT path, content FROM files WHERE path = ?"
+                    self._missing_content.update(connection.execute(query, (path,)))
+        return set(self._missing_content)
+
     def install(self, now: datetime) -> Path | None:
         """Make the staged database the store's. The caller holds the lock, and has closed it.
 
@@ -134,6 +147,8 @@ class StagedStore:
             for name in leftovers:
                 store.move(name, f"{kept}/{name}")
             store.move(_INCOMING_NAME, DATABASE_NAME)
+            for path, data in self._missing_content.items():
+                store.install(f"{path}{FILE_SUFFIX}", data)
         if not changing and not leftovers:
             return None
         hide_from_git(store.path / kept, {path.partition("/")[0] for path in changing})

@@ -155,9 +155,10 @@ class _CatchUp:
         self._look_up(key for name in self._ledgers for key in self._list_tracked(name))
         self._check_account()
         targets = (*self._targets.values(), *self._build_revoked_customers())
-        surviving = staged.import_files(
-            self._context.secrets, dict.fromkeys(target.secret.path for target in targets)
-        )
+        paths = dict.fromkeys(target.secret.path for target in targets)
+        kept = self._list_kept_secrets() - paths.keys()
+        surviving = staged.import_files(self._context.secrets, paths)
+        self._report.lost_files |= staged.recreate_missing_files(kept)
         self._report.damaged_files.update(surviving.damaged)
         newer = [name for name in self._marked if not self._list_tracked(name)]
         fields = {target.secret for target in targets}
@@ -175,6 +176,15 @@ class _CatchUp:
         if any(map(self._works, untracked)):
             self._report.forgotten = sorted(name for name in newer if not parse_customer_ref(name))
         return self._report
+
+    def _list_kept_secrets(self) -> set[str]:
+        """Return the paths at which applications may read a working key of a removed target."""
+        return {
+            ledger.secret.path
+            for name, ledger in self._ledgers.items()
+            if name not in self._targets and parse_customer_ref(name) is None
+            if (served := ledger.served) and not served.compromised and self._works(served.hash)
+        }
 
     def _update_unconfigured(self, name: str, *, is_superseded: bool) -> None:
         """Update the ledger of a target that this configuration lacks.
