@@ -138,11 +138,8 @@ def _detail_lines(
             f"{format_hash(retiring.key.hash)}, {_format_retirement(status, retiring, now)}",
         )
     for key_hash in status.ledger.unexplained if status.ledger is not None else ():
-        disable_command = f"`rotator keys disable {key_hash[:12]}`"
-        yield (
-            "untracked",
-            f"{format_hash(key_hash)}. If this key is not needed, run {disable_command}",
-        )
+        # After a store is copied back, this is the key in the application's file.
+        yield "untracked", f"{format_hash(key_hash)}, which an application may be using"
     if status.hold is not None:
         until = ""
         if status.hold.until is not None:
