@@ -13,15 +13,20 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.preview import Row, describe_key, print_rows, require_confirmation
 from rotator.cli.common.session import InterruptFlag, complete_target, pass_session, terminal_caller
 from rotator.cli.output import echo, short_hash, warn
-from rotator.core.formatting import format_names, format_time_until
+from rotator.core.formatting import format_limit, format_names, format_time_until
 from rotator.regular_files import is_gone
 from rotator.services.common.clock import current_time
 from rotator.services.remove.files import FileRemoval
-from rotator.services.remove.keys import KeyFate
+from rotator.services.remove.keys import KeyDecision, KeyFate
 from rotator.services.remove.plan import RemovePlan, TargetRemoval
 from rotator.services.remove.workflow import remove_application
 
-_LABELS = {KeyFate.KEPT: "Keeps", KeyFate.RETIRES: "Retires", KeyFate.REVOKED: "Disables"}
+_LABELS = {
+    KeyFate.KEPT: "Keeps",
+    KeyFate.RETIRES: "Retires",
+    KeyFate.REVOKED: "Disables",
+    KeyFate.STAYS_DISABLED: "Leaves",
+}
 
 
 def _complete(
@@ -173,8 +178,25 @@ def _list_key_rows(removal: TargetRemoval) -> Iterator[Row]:
         elif decision.fate is KeyFate.RETIRES:
             command = f"rotator keys disable {short_hash(decision.hash)}"
             yield "", f"run `{command}` once it is unused, because runs may not list the ledgers"
+        if decision.fate in {KeyFate.KEPT, KeyFate.STAYS_DISABLED}:
+            yield from (("", note) for note in _list_key_notes(decision))
     if not removal.keys:
         yield "Keys", "none that works"
+
+
+def _list_key_notes(decision: KeyDecision) -> Iterator[str]:
+    """Yield what the operator must know about a key that rotator no longer manages."""
+    if decision.fate is KeyFate.STAYS_DISABLED:
+        command = f"rotator keys enable {short_hash(decision.hash)}"
+        yield f"it stays disabled unless you run `{command}`"
+    if decision.is_leaked:
+        yield "it was reported as leaked, and still works: disable it with `rotator leaked`"
+    if (limit := decision.restored_limit) is not None and limit.amount is not None:
+        whole = format_limit(limit.amount, limit.reset)
+        yield f"its limit returns to {whole}, which rotator had lowered until the next reset"
+    if (expiry := decision.key.expires_at) is not None:
+        when = f"{expiry:%Y-%m-%d} ({format_time_until(expiry, current_time())})"
+        yield f"it expires on {when}: give the application another key before then"
 
 
 def _list_results(plan: RemovePlan) -> Iterator[str]:

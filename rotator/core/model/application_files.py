@@ -103,6 +103,7 @@ class DeliveryRecord:
         overwritten: the SHA-256 of the foreign key that an operator last had overwritten in the
             secret, or "". The ledger cannot track that key, but `files` may still have it.
         uses: when the application has used its keys.
+        kept: the hashes of the keys that `rotator remove` has left to the operator.
     """
 
     files: tuple[str, ...] = ()
@@ -111,3 +112,4 @@ class DeliveryRecord:
     attempts: DeliveryAttempts = DeliveryAttempts()
     overwritten: str = ""
     uses: UseHistory = UseHistory()
+    kept: frozenset[str] = frozenset()

@@ -17,6 +17,7 @@ from rotator.core.rules.conditions import check_no_live_version
 from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.rules.known_files import is_known_invalid
 from rotator.core.rules.not_switched import find_routine_disable_blocker
+from rotator.core.rules.removal import is_failed_addition, is_kept_by_removal, is_retired_by_removal
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 
 
@@ -52,13 +53,15 @@ def _awaits_disable(key: RetiringKey) -> bool:
 def _is_past_deadline(snapshot: Snapshot, key: RetiringKey) -> bool:
     """Return whether a key works after the last deadline of the targets that had it.
 
-    A held target is exempt, and so is a key that another target serves. A target that is not
-    configured leaves the report to a configured target that tracks the key.
+    A held target is exempt, and so is a key that another target serves or that `remove` has kept. A
+    target that is not configured leaves the report to a configured target that tracks the key.
     """
     deadline = key.get_drain_deadline(get_retirement_policy(snapshot))
     if not _awaits_disable(key) or snapshot.earliest_now < deadline or snapshot.hold is not None:
         return False
     if is_known_invalid(snapshot, key) or check_key_used_elsewhere(snapshot, key):
+        return False
+    if is_kept_by_removal(snapshot, key) or is_failed_addition(snapshot):
         return False
     return not any(
         (peer.target.is_configured and not snapshot.target.is_configured)
@@ -97,7 +100,9 @@ def _build_unconfigured_finding(
     sentences = [f"The key is {key.hash[:12]}, and its target is not in this configuration."]
     if blocker is not None and blocker.reason is not Reason.BLOCKED:
         sentences.append(blocker.sentence)
-    if not target.is_customer:
+    if is_retired_by_removal(target, key):
+        sentences.append("If an application still has the key, give it another key.")
+    elif not target.is_customer:
         sentences.append(f"If the target was removed, run `rotator remove {target.name}`.")
     sentences.append(
         f"If no application needs the key, run `rotator keys disable {key.hash[:12]}`."

@@ -14,6 +14,7 @@ from rotator.core.ledger.model import Deactivation, Ledger, RemovalMode, Retirin
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import DesiredState, KeyState, compute_stage_with_peers
+from rotator.core.rules.removal import is_kept_by_removal
 from rotator.core.spending.limits import should_deactivate_for_limit
 from rotator.core.target import AccessState
 
@@ -34,11 +35,13 @@ def compute_desired_state(
     The served key should be enabled, or disabled if the target is deactivated. It is left alone if
     it is borrowed, or if it is compromised or manually disabled in an active target. A retiring key
     follows its retirement stage, unless a rollback enables it, or a suspension, an end or a leak
-    disables it now.
+    disables it now. Any key that `rotator remove` has kept is left alone.
 
     Args:
         drain_reading: a current lookup of a retiring key, which may prove that the key is unused.
     """
+    if is_kept_by_removal(snapshot, key):
+        return DesiredState(KeyState.UNCHANGED, None, Reason.STILL_USED)
     now = snapshot.earliest_now
     deactivation = snapshot.ledger.paused or compute_deactivation(snapshot)
     is_leaked = is_compromised(snapshot, key.hash)

@@ -12,7 +12,7 @@ from rotator.core.rules.known_files import (
     check_source_file_unreadable,
     is_known_invalid,
 )
-from rotator.core.rules.removal import is_retired_by_removal
+from rotator.core.rules.removal import is_kept_by_removal, is_retired_by_removal
 from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.switching import LATE_USE_REPORTED_FOR, LIKELY_CAUSES, was_used_late
@@ -88,4 +88,6 @@ def _awaits_delivery(snapshot: Snapshot) -> bool:
 def _is_awaiting_drain(snapshot: Snapshot, entry: RetiringKey) -> bool:
     """Return whether a key still works, and will be disabled as soon as it counts as unused."""
     is_routine = entry.disabled_at is None and entry.removal is RemovalMode.AFTER_GRACE
-    return is_routine and not is_known_invalid(snapshot, entry)
+    return is_routine and not (
+        is_known_invalid(snapshot, entry) or is_kept_by_removal(snapshot, entry)
+    )

@@ -4,6 +4,9 @@ A target that is merely missing from a configuration may be in another one, so i
 and its missing files keep its old keys enabled. `rotator remove` ends those waits for each key that
 the application cannot have. The permission is stored with the key, in values that every release can
 read, so that a daemon which still has the target does not undo it.
+
+The other keys are *kept*: they are the operator's own, so rotator neither disables nor reports them.
+They stay in the ledger, so that ``--revoke``, a leak response and a later `add` still find them.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from typing import ClassVar
 
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey, TrackedKey
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 
@@ -23,6 +27,54 @@ def is_retired_by_removal(target: Target, key: TrackedKey) -> bool:
     return isinstance(key, RetiringKey) and key.why is Reason.RETIRED and not target.is_configured
 
 
+def is_kept_by_removal(snapshot: Snapshot, key: TrackedKey) -> bool:
+    """Return whether a key of a target that is not configured is the operator's own."""
+    if snapshot.target.is_configured or key.compromised:
+        return False
+    return key.hash in snapshot.delivery_record.kept or key == find_unreplaced_key(snapshot.ledger)
+
+
+def is_failed_addition(snapshot: Snapshot) -> bool:
+    """Return whether a target is not configured, and never published a key.
+
+    Such a target may have created keys whose response was lost, but nobody has their plaintext.
+    """
+    ledger = snapshot.ledger
+    if snapshot.target.is_configured or snapshot.secret.version:
+        return False
+    return not list_application_keys(ledger) or find_unreplaced_key(ledger) is not None
+
+
+def find_unreplaced_key(ledger: Ledger) -> RetiringKey | None:
+    """Return the key that `rotator add --replaces` named, if no key was published in its place."""
+    keys = list_application_keys(ledger)
+    key = keys[0] if len(keys) == 1 else None
+    return key if isinstance(key, RetiringKey) and key.why is Reason.REQUESTED else None
+
+
+def list_application_keys(ledger: Ledger) -> tuple[TrackedKey, ...]:
+    """Return a target's present and past keys, without those of failed attempts to create one."""
+    return tuple(
+        key
+        for key in (*ledger.list_tracked_keys(), *ledger.deleted)
+        if not (isinstance(key, RetiringKey) and (key.never_served or key.why is Reason.ORPHANED))
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetUnreplacedKey:
+    """Undo what `rotator add --replaces` recorded, because the target got no first key."""
+
+    audit_name: ClassVar[str] = "remove_target"
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger without that key, unless a claim shows that a key may be published."""
+        key = find_unreplaced_key(ledger)
+        if key is None or ledger.claim is not None:
+            return ledger
+        return edits.CLEAR_FAILURE.apply(ledger.without_retiring_key(key.hash))
+
+
 @dataclass(frozen=True, slots=True)
 class RecordRemoval:
     """Record that an operator removed the target.
@@ -30,6 +82,8 @@ class RecordRemoval:
     Attributes:
         kept: the hashes of the keys that the application may have. All other old keys retire.
         disabled: the hashes of the keys that were disabled at `at`.
+        keeps_hold: whether a hold stays. It protects the kept keys from a daemon that still has the
+            target, and from earlier releases.
     """
 
     audit_name: ClassVar[str] = "remove_target"
@@ -37,10 +91,12 @@ class RecordRemoval:
     kept: frozenset[str]
     disabled: frozenset[str]
     at: datetime
+    keeps_hold: bool
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Return the ledger without its hold and its failure, which nothing could end later."""
-        ledger = edits.ForceRetireKeys(self.disabled).apply(edits.RELEASE_HOLD.apply(ledger))
+        """Return the ledger without its failure, which nothing could end later."""
+        ledger = (edits.CLEAR_FAILURE if self.keeps_hold else edits.RELEASE_HOLD).apply(ledger)
+        ledger = ForgetUnreplacedKey().apply(edits.ForceRetireKeys(self.disabled).apply(ledger))
         for key in ledger.retiring:
             if key.hash in self.disabled:
                 ledger = ledger.with_retiring_key(replace(key, disabled_at=self.at))

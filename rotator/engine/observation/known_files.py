@@ -33,9 +33,18 @@ def observe_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
         snapshot.has_delivery_record
         or ledger.is_delivery_pending
         or _may_disable_routinely(snapshot)
+        or _may_have_kept_key(snapshot)
     ):
         snapshot = replace(snapshot, delivery_record=read_optional_record(context, target))
     return inspect_known_files(context, snapshot)
+
+
+def _may_have_kept_key(snapshot: Snapshot) -> bool:
+    """Return whether a removed target has a key that rotator disabled and an operator may enable."""
+    ledger = snapshot.ledger
+    return not snapshot.target.is_configured and (
+        ledger.paused is not None or any(entry.enabled_by_hand for entry in ledger.retiring)
+    )
 
 
 def _may_disable_routinely(snapshot: Snapshot) -> bool:

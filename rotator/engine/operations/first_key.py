@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from rotator.core.keys.model import IssuedKey
@@ -11,11 +13,13 @@ from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.reasons import Reason
+from rotator.core.rules.removal import ForgetUnreplacedKey, list_application_keys
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
 from rotator.engine.observation.observe import observe
+from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.rotate import replace_served_key
-from rotator.errors import STORE, RejectedError
+from rotator.errors import STORE, RejectedError, RotatorError
 from rotator.ports import NoHooks
 
 
@@ -40,16 +44,28 @@ def record_replaced_key(operation: Operation, key: IssuedKey) -> None:
         "another process has changed the target",
         f"see `rotator status {target.name}`",
     )
-    if snapshot.observed_ledger.error or ledger.claim or ledger.list_tracked_keys():
+    if snapshot.observed_ledger.error or ledger.claim or list_application_keys(ledger):
         raise conflict
     entry = build_retiring_key(key, target.secret, since=snapshot.latest_now, why=Reason.REQUESTED)
     # What earlier keys have spent is unknown, so a lifetime limit must not start again.
-    ledger = replace(ledger, whole_life=False, retiring=(replace(entry, minted_by_us=False),))
+    ledger = replace(ledger, whole_life=False).with_retiring_key(replace(entry, minted_by_us=False))
     try:
         attempt = ActionAttempt.start(context, observation, Reason.REQUESTED)
         attempt.edit_ledger(edits.CreateLedger(ledger))
     except ActionFailedError:
         raise conflict from None
+
+
+@contextmanager
+def forgetting_unreplaced_key(operation: Operation) -> Iterator[None]:
+    """Undo `record_replaced_key` if the block fails before it has published a key."""
+    try:
+        yield
+    except Exception:
+        # The block's error is the one to report, and a key that stays recorded raises no alarm.
+        with suppress(RotatorError, ActionFailedError):
+            edit_ledger(operation.context, operation.target, ForgetUnreplacedKey())
+        raise
 
 
 def create_first_key(operation: Operation) -> Outcome:

@@ -74,6 +74,11 @@ def reset_attempts(context: Context, target: Target) -> None:
     )
 
 
+def record_kept_keys(context: Context, target: Target, hashes: frozenset[str]) -> None:
+    """Store which of a target's keys are the operator's own while the target is not configured."""
+    update_optional_record(context, target, lambda stored: replace(stored, kept=hashes))
+
+
 def record_key_use(context: Context, snapshot: Snapshot) -> None:
     """Store a new use of a target's served key, or warn once that it is unused. Errors are logged."""
     target = snapshot.target
@@ -112,6 +117,7 @@ def _encode(record: DeliveryRecord) -> dict[str, Any]:
         "used_key_spent": record.uses.spent,
         "used_at": [time.isoformat() for time in record.uses.times],
         "unused_reported": record.uses.is_reported,
+        "kept": sorted(record.kept),
     }
 
 
@@ -150,5 +156,11 @@ def _decode(document: Mapping[str, Any] | None) -> DeliveryRecord:
         )
     overwritten = str(fields.get("overwritten", ""))
     return DeliveryRecord(
-        strings("files"), strings("imported_from"), progress, attempts, overwritten, uses
+        strings("files"),
+        strings("imported_from"),
+        progress,
+        attempts,
+        overwritten,
+        uses,
+        frozenset(strings("kept")),
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
@@ -24,6 +25,7 @@ from rotator.core.formatting import format_names, iter_numbered_names
 from rotator.core.keys.discovery import slugify
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
+from rotator.core.rules.removal import list_application_keys
 from rotator.core.target import HookEvent, SecretRef
 from rotator.errors import Problem
 from rotator.regular_files import is_gone
@@ -93,7 +95,23 @@ def plan_add(given: PlanInput) -> AddPlan:
     for plan in plans:
         warnings += list_move_warnings(plan, _list_files(given, plan.name))
         warnings += _list_push_warnings(plan)
+        warnings += _list_former_file_warnings(given.inventory, plan)
     return AddPlan(plans, warnings=tuple(dict.fromkeys(warnings)))
+
+
+def _list_former_file_warnings(inventory: Inventory, plan: TargetPlan) -> Iterator[str]:
+    """Yield a warning for each file that has a removed target's key, and is not added again."""
+    if (stored := inventory.store.targets.get(plan.name)) is None:
+        return
+    for file in stored.former_files:
+        own = file.digests & {stored.served_key, *stored.old_keys}
+        has_working_key = not all(map(inventory.describe_defect, own))
+        if has_working_key and not find_same_file(file.path, plan.new_files):
+            yield (
+                f"{file.path} still has a key of {plan.name}, which will be disabled after a "
+                "rotation. Give that file a key of its own, or add it too: "
+                f"`rotator add {shlex.quote(file.path)} --restart COMMAND`"
+            )
 
 
 def _list_files(given: PlanInput, name: str) -> tuple[str, ...]:
@@ -243,7 +261,7 @@ def _plan_push_target(given: PlanInput) -> TargetPlan:
         last = ledger.find_last_retired_key() if ledger and plan.creates_key else None
         return replace(plan, key=inventory.keys.get(last.hash)) if last else plan
     key = _find_replaced_key(inventory, prefix)
-    if old_keys or not plan.creates_key:
+    if (ledger and list_application_keys(ledger)) or not plan.creates_key:
         raise AddRefusedError(
             f"cannot replace the key {key.hash[:12]}: {name} has a key already, and only a first "
             "key can replace another. Choose another --name, or omit --replaces"

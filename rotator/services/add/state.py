@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
+from rotator.adapters import application_files
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
 from rotator.config import Config
 from rotator.core.keys.installation import Installation
 from rotator.core.ledger.model import Ledger, RetiringKey
+from rotator.core.model.application_files import ObservedFile
 from rotator.core.model.liveness import LastRun
+from rotator.core.rules.removal import list_application_keys
 from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
@@ -17,6 +21,7 @@ from rotator.engine.observation.ledgers import (
     observe_ledger,
     walk_ledger_names,
 )
+from rotator.engine.storage.delivery_records import read_delivery_record
 from rotator.engine.storage.liveness import read_last_run
 from rotator.ports import LedgerStore
 from rotator.services.add.model import AddRefusedError
@@ -29,6 +34,7 @@ class StoredTarget:
     Attributes:
         configured: the target's settings, or None if only the store has the target.
         served_key: the hash of the key in the target's field, or None.
+        former_files: the files that a removed target had, as they are now.
     """
 
     name: str
@@ -36,6 +42,7 @@ class StoredTarget:
     configured: Target | None
     ledger: Ledger | None
     served_key: str | None
+    former_files: tuple[ObservedFile, ...] = ()
 
     @property
     def old_keys(self) -> Mapping[str, RetiringKey | None]:
@@ -82,7 +89,11 @@ def read_store_state(
     """
     ledgers = _read_ledgers(store)
     configured = {target.name: target for target in config.targets}
-    fields = {name: ledger.secret for name, ledger in ledgers.items() if "/" not in name}
+    fields = {
+        name: ledger.secret
+        for name, ledger in ledgers.items()
+        if "/" not in name and not _is_blank(ledger)
+    }
     fields |= {target.name: target.secret for target in config.targets}
     customers = {name: ledger for name, ledger in ledgers.items() if "/" in name}
     paths = {*secrets.list_paths(), *(secret.path for secret in fields.values())}
@@ -98,7 +109,12 @@ def read_store_state(
         installation=read_installation(store),
         targets={
             name: StoredTarget(
-                name, secret, configured.get(name), ledgers.get(name), keys.get(secret)
+                name,
+                secret,
+                configured.get(name),
+                ledgers.get(name),
+                keys.get(secret),
+                former_files=() if name in configured else _read_former_files(store, name),
             )
             for name, secret in fields.items()
         },
@@ -111,6 +127,21 @@ def read_store_state(
         secret_paths=frozenset(path.lower() for path in (*paths, *_list_customer_lists(config))),
         last_run=last_run,
     )
+
+
+def _is_blank(ledger: Ledger) -> bool:
+    """Return whether a target never had a key, as after a failed `add`. Its name is free again."""
+    has_keys = list_application_keys(ledger)
+    return not (has_keys or ledger.claim or ledger.foreign or ledger.paused or ledger.hold)
+
+
+def _read_former_files(store: LedgerStore, name: str) -> tuple[ObservedFile, ...]:
+    record = read_delivery_record(store, name)
+    files = []
+    for path in dict.fromkeys((*record.files, *record.imported_from)):
+        with suppress(OSError):
+            files.append(application_files.observe_text(path, application_files.read_text(path)))
+    return tuple(files)
 
 
 def _read_ledgers(store: LedgerStore) -> dict[str, Ledger]:

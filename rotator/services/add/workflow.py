@@ -8,7 +8,7 @@ configuration has their target.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import cache
@@ -28,9 +28,14 @@ from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.deliver import deliver_key
-from rotator.engine.operations.first_key import create_first_key, record_replaced_key
+from rotator.engine.operations.first_key import (
+    create_first_key,
+    forgetting_unreplaced_key,
+    record_replaced_key,
+)
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.remove_limit import remove_limit
+from rotator.engine.storage.delivery_records import record_kept_keys
 from rotator.errors import STORE, RotatorError, TransientError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret, SecretFields
@@ -46,6 +51,7 @@ from rotator.services.add.model import (
     AddPlan,
     AddRefusedError,
     AddRequest,
+    TargetOrigin,
     TargetPlan,
 )
 from rotator.services.add.ownership import Inventory
@@ -325,11 +331,20 @@ def prepare_targets(
             if plan.adopts and not plan.delivers:
                 _require_success(adopt_key(operation, postpones_max_age=False), "adopt the key")
             if plan.creates_key:
-                outcome = create_first_key(operation)
-                _require_success(outcome, "create the first key")
-                report_new_key(outcome)
+                report_new_key(_create_first_key(operation, plan))
             if plan.removes_limit:
                 _remove_limit(operation)
+            if plan.origin is TargetOrigin.STORE:
+                record_kept_keys(context, target, frozenset())
+
+
+def _create_first_key(operation: Operation, plan: TargetPlan) -> Outcome:
+    # A configured target gets its first key from a later run, which needs the replaced key's limit.
+    is_configured = plan.origin is TargetOrigin.CONFIGURATION
+    with nullcontext() if is_configured else forgetting_unreplaced_key(operation):
+        outcome = create_first_key(operation)
+        _require_success(outcome, "create the first key")
+    return outcome
 
 
 def _remove_limit(operation: Operation) -> None:

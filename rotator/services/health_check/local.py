@@ -21,8 +21,9 @@ from rotator.services.schedule.lookup import is_run_by_wrapper
 from rotator.wiring import Runtime, credential_sources, on_demand_secret_sources
 
 _FILE_HINT = (
-    "without it, the application does not get new keys: fix the file or its permissions, or "
-    "remove it from `files`. If it has moved, run `rotator add` with its new path"
+    "without it, the application does not get new keys: fix the file or its permissions. If it has "
+    "moved, run `rotator add` with its new path. If its application is gone, run "
+    "`rotator remove` with its old path"
 )
 _SERVICE_FILE_HINT = (
     "without it, the application does not get new keys: the service needs a drop-in to write the "

@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 from rotator.config.targets import HookTable
 from rotator.core.formatting import format_names
-from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey, TrackedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.reasons import Reason
+from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.switching import LATE_USE_REPORTED_FOR
 from rotator.core.target import NOTIFY_HOOK, HookEvent, Target
 from rotator.engine.context import Context
 from rotator.engine.observation.secret_fields import find_unmanaged_refs
 from rotator.regular_files import is_gone
 from rotator.services.add.key_files import find_same_file
+from rotator.services.remove.limits import find_limit_to_restore
 
 
 class KeyFate(Enum):
@@ -29,15 +32,18 @@ class KeyFate(Enum):
     KEPT = auto()
     RETIRES = auto()
     REVOKED = auto()
+    STAYS_DISABLED = auto()
+    """The served key is disabled already, for example because its limit was reached."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyDecision:
-    """The fate of one working key.
+    """The fate of one key.
 
     Attributes:
         cause: why the key is kept, as a clause such as "it is the served key", or "".
         is_shared: whether the key is kept for another target, so that ``--revoke`` keeps it too.
+        restored_limit: the limit that the key gets back, or None if its limit stays.
     """
 
     hash: str
@@ -45,6 +51,8 @@ class KeyDecision:
     key: IssuedKey = field(compare=False)
     cause: str = ""
     is_shared: bool = False
+    is_leaked: bool = False
+    restored_limit: KeyLimit | None = None
 
 
 def decide_keys(
@@ -55,7 +63,7 @@ def decide_keys(
     *,
     revoke: bool,
 ) -> tuple[KeyDecision, ...]:
-    """Return the fate of each of the target's keys that still works.
+    """Return the fate of each of the target's keys that still works, and of a disabled served key.
 
     The snapshot must have the target's known files, and the index must know all other targets.
     """
@@ -70,19 +78,29 @@ def decide_keys(
     for entry in entries.values():
         # The listing lacks the workspaces that cannot be listed.
         key = account.get(entry.hash) or context.issuer.get(entry.hash)
-        if key is None or find_invalid_reason(key, snapshot.earliest_now) is not None:
+        invalid = find_invalid_reason(key, snapshot.earliest_now)
+        is_handed_over = entry == ledger.served and not (revoke or entry.compromised)
+        if key is None or (invalid and not (invalid is Reason.DISABLED and is_handed_over)):
             continue
         shared = _describe_other_users(context, snapshot, entry)
-        kept = _describe_possible_use(snapshot, ledger, entry, awaits_hook=awaits_hook)
-        if shared and (kept or revoke):
-            decisions.append(KeyDecision(key.hash, KeyFate.KEPT, key, shared, is_shared=True))
-        elif revoke:
-            decisions.append(KeyDecision(key.hash, KeyFate.REVOKED, key))
-        else:
-            decisions.append(
-                KeyDecision(key.hash, KeyFate.KEPT if kept else KeyFate.RETIRES, key, kept)
-            )
+        use = _describe_possible_use(snapshot, ledger, entry, account, awaits_hook=awaits_hook)
+        decision = replace(_decide(key, use, shared, revoke=revoke), is_leaked=entry.compromised)
+        if is_handed_over and not (shared or entry.limit_kept):
+            limit = find_limit_to_restore(snapshot, key, account)
+            decision = replace(decision, restored_limit=limit)
+        decisions.append(decision)
     return tuple(decisions)
+
+
+def _decide(key: IssuedKey, use: str, shared: str, *, revoke: bool) -> KeyDecision:
+    """Return a key's fate, given why the application may have it and who else uses it."""
+    if key.disabled:
+        return KeyDecision(key.hash, KeyFate.STAYS_DISABLED, key)
+    if shared and (use or revoke):
+        return KeyDecision(key.hash, KeyFate.KEPT, key, shared, is_shared=True)
+    if revoke:
+        return KeyDecision(key.hash, KeyFate.REVOKED, key)
+    return KeyDecision(key.hash, KeyFate.KEPT if use else KeyFate.RETIRES, key, use)
 
 
 def _list_entries(
@@ -107,7 +125,12 @@ def _is_in_secret(snapshot: Snapshot, digest: str) -> bool:
 
 
 def _describe_possible_use(
-    snapshot: Snapshot, ledger: Ledger, entry: TrackedKey, *, awaits_hook: bool
+    snapshot: Snapshot,
+    ledger: Ledger,
+    entry: TrackedKey,
+    account: Mapping[str, IssuedKey],
+    *,
+    awaits_hook: bool,
 ) -> str:
     """Return why the application may have a key, or "" if the key can retire."""
     if not isinstance(entry, RetiringKey) or _is_in_secret(snapshot, entry.value_sha256):
@@ -123,7 +146,23 @@ def _describe_possible_use(
     # An earlier `remove` may have known from the hook's directory that the application is gone.
     if awaits_hook and entry.hash == ledger.announced and entry.why is not Reason.RETIRED:
         return "it is the last key that was delivered"
-    return _describe_file_copy(snapshot, entry)
+    if snapshot.hold is not None:
+        return "the target is on hold"
+    return _describe_file_copy(snapshot, entry) or _describe_missed_switch(snapshot, entry, account)
+
+
+def _describe_missed_switch(
+    snapshot: Snapshot, entry: RetiringKey, account: Mapping[str, IssuedKey]
+) -> str:
+    """Return what shows that an application has not switched from an old key, or ""."""
+    served = account.get(snapshot.served.hash) if snapshot.served is not None else None
+    if entry.why is Reason.REQUESTED and not (served and served.usage):
+        return "no newer key has been used in its place"
+    used_at = key.last_used_at if (key := account.get(entry.hash)) else None
+    grace_ends = entry.since + get_retirement_policy(snapshot).grace
+    if used_at is not None and used_at > max(grace_ends, snapshot.now - LATE_USE_REPORTED_FOR):
+        return "it is still in use"
+    return ""
 
 
 def _describe_file_copy(snapshot: Snapshot, entry: TrackedKey) -> str:

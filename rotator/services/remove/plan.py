@@ -52,9 +52,10 @@ class TargetRemoval:
         target: the target, or None if only hooks are left of it.
         files: the files that get no more keys.
         secret: where other readers find the target's key, or "" if there is no such secret.
-        keys: the fate of each working key.
+        keys: the fate of each key.
         successor: the configured target that serves this target's secret after a rename, or None.
         is_discoverable: whether later runs can find the target, to retire its old keys.
+        is_held: whether the target is on hold.
     """
 
     name: str
@@ -65,6 +66,7 @@ class TargetRemoval:
     keys: tuple[KeyDecision, ...] = ()
     successor: str | None = None
     is_discoverable: bool = True
+    is_held: bool = False
 
     def select_keys(self, fate: KeyFate) -> tuple[KeyDecision, ...]:
         return tuple(key for key in self.keys if key.fate is fate)
@@ -168,6 +170,7 @@ def _add_keys(
         keys=decide_keys(context, snapshot, account, config.hooks, revoke=revoke),
         successor=next((other.name for other in others if other.secret == target.secret), None),
         is_discoverable=has_marked_key or can_list_ledgers,
+        is_held=snapshot.hold is not None,
     )
 
 

@@ -12,13 +12,14 @@ from rotator.config import Config
 from rotator.core.ledger import edits
 from rotator.core.rules.delivery_retries import has_failed_delivery
 from rotator.core.rules.removal import RecordRemoval
-from rotator.engine.actions.direct import set_key_disabled
+from rotator.engine.actions.direct import set_key_disabled, set_limit_without_plan
 from rotator.engine.observation.known_files import (
     store_known_files,
 )
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.storage.audit import audit_command
+from rotator.engine.storage.delivery_records import record_kept_keys
 from rotator.errors import RotatorError
 from rotator.services.add.config_file import (
     lock_config,
@@ -83,7 +84,7 @@ def _forget_file(edited: Config, removal: FileRemoval, caller: Caller) -> None:
 
 
 def _settle_keys(config: Config, removal: TargetRemoval, caller: Caller, *, revoke: bool) -> None:
-    """Disable the revoked keys, and record which old keys retire."""
+    """Disable the revoked keys, restore a lowered limit, and record which keys are kept."""
     if (target := removal.target) is None:
         return
     revoked = removal.select_keys(KeyFate.REVOKED)
@@ -94,13 +95,21 @@ def _settle_keys(config: Config, removal: TargetRemoval, caller: Caller, *, revo
         audit_command(context, "remove", target.name, operator, "--revoke" if revoke else "")
         for decision in revoked:
             set_key_disabled(context, decision.key, disabled=True, by=operator, command="remove")
+        for decision in removal.keys:
+            if (limit := decision.restored_limit) is not None:
+                set_limit_without_plan(context, decision.key, limit, target.name)
         # From now on, only the record says which files keep an old key enabled.
         if target.files or target.imported_from:
             store_known_files(context, target)
         # Keys that no longer work retire too, so that nothing delays their deletion.
         kept = frozenset(decision.hash for decision in removal.select_keys(KeyFate.KEPT))
         disabled = frozenset(decision.hash for decision in revoked)
-        edit_ledger(context, target, RecordRemoval(kept, disabled, context.clock.now()))
+        stopped = {decision.hash for decision in removal.select_keys(KeyFate.STAYS_DISABLED)}
+        # A key that stays only for another target's sake retires once that target has replaced it.
+        is_handed_over = not revoke and removal.successor is None
+        record_kept_keys(context, target, kept | stopped if is_handed_over else frozenset())
+        keeps_hold = removal.is_held and not revoke
+        edit_ledger(context, target, RecordRemoval(kept, disabled, context.clock.now(), keeps_hold))
         warn_about_propagation(context, caller)
 
 

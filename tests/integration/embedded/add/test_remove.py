@@ -5,10 +5,14 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import sys
 from datetime import timedelta
 
 import pytest
 
+from rotator.adapters.clock import SystemClock
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.services.add import workflow
 from tests.support.clock import shift_system_clock
 from tests.support.customers import GROUP
 from tests.support.stand import FIELD
@@ -65,7 +69,6 @@ def test_the_old_keys_of_a_deleted_application_retire_only_after_remove(user):
     shutil.rmtree(user.home / "shop")
     second = rotate(user, "shop", code=3)
     served = rotate(user, "shop", code=3)
-    user.run("hold", "shop", "--reason", "gone")
     user.config.write_text(without_shop)
     pass_weeks(user)
     assert {first, second, served} <= working(user)
@@ -199,3 +202,152 @@ def test_a_target_is_removed_although_a_directory_has_its_name(user):
     (user.env.parent / "example.com").mkdir()
     user.run("remove", "example.com", "--yes")
     assert user.targets() == {}
+
+
+@pytest.fixture
+def one_clock(user, fixed_date, monkeypatch):
+    monkeypatch.setattr(SystemClock, "now", lambda _: user.stand.times())
+
+
+def assert_quiet_for_weeks(user):
+    for days in (6, 1, 25):
+        user.wait(days=days)
+    user.run("status")
+
+
+@pytest.mark.usefixtures("one_clock")
+@pytest.mark.parametrize("cause", ["on hold", "last key that was delivered", "still in use"])
+def test_a_kept_key_is_neither_disabled_nor_reported_until_it_is_revoked(user, cause):
+    user.add(user.env, "--restart", "false" if "delivered" in cause else "true")
+    old = user.hash(user.key)
+    served = rotate(user, "billing", code=None)
+    if cause == "on hold":
+        until = user.stand.times().date() + timedelta(days=2)
+        user.run("hold", "billing", "--reason", "not restarted yet", "--until", until)
+    if cause == "still in use":
+        user.stand.times.shift += timedelta(days=6)
+        user.account.spend(old, 1.0)
+
+    assert cause in user.run("remove", "billing", "--yes")
+
+    assert_quiet_for_weeks(user)
+    assert working(user) == {old, served}
+    user.run("remove", "billing", "--revoke", "--yes")
+    assert not working(user)
+
+
+@pytest.mark.usefixtures("one_clock")
+def test_adding_a_target_again_names_its_former_files_and_retires_its_kept_keys(user):
+    weekly = user.write("weekly/.env", user.env.read_text())
+    switched = user.write("switched/.env", user.env.read_text())
+    user.add(user.env, weekly, switched, "--restart", "false")
+    served = rotate(user, "billing", code=3)
+    user.run("remove", "billing", "--yes")
+    switched.write_text("")
+
+    output = user.add(user.env, "--restart", "true")
+
+    assert f"{weekly} still has a key of billing" in output
+    assert output.count("still has a key") == 1
+    user.wait(days=6)
+    assert working(user) == {served}
+
+
+@pytest.mark.usefixtures("one_clock")
+def test_the_expiry_of_a_kept_key_is_stated(user):
+    expiry = user.stand.times() + timedelta(days=90)
+    add_shop(user, user.create_key(expires_at=f"{expiry:%Y-%m-%dT%H:%M:%SZ}"))
+    assert f"expires on {expiry:%Y-%m-%d}" in user.run("remove", "shop", "--yes")
+
+
+@pytest.mark.usefixtures("one_clock")
+@pytest.mark.parametrize("disables", [False, True])
+def test_a_limit_that_rotator_lowered_is_restored_once_and_no_key_is_enabled(user, disables):
+    user.add(user.env, "--limit", "50")
+    served = rotate(user, "billing")
+    user.account.spend(user.hash(user.key), 30.0)
+    user.account.spend(served, 20.0)
+    user.wait(code=None)
+    if disables:
+        text = user.config.read_text()
+        user.config.write_text(text.replace("\nkey = {", '\nkey = { over_limit = "disable",'))
+        user.wait(code=None)
+    assert user.stand.issued()[served]["limit"] == 20
+
+    output = user.run("remove", "billing", "--yes")
+
+    assert "its limit returns to $50/month" in output
+    assert user.stand.issued()[served]["limit"] == 50
+    assert (served not in working(user), "keys enable" in output) == (disables, disables)
+    user.run("keys", "enable", served)
+    user.run("keys", "limit", served, "5", "--yes")
+    user.run("remove", "billing", "--yes")
+    user.wait(hours=1)
+    assert served in working(user)
+    assert user.stand.issued()[served]["limit"] == 5
+
+
+def test_a_limit_that_the_operator_lowered_stays(user):
+    user.add(user.env, "--limit", "50")
+    key = user.hash(user.key)
+    user.account.update_key(f"Bearer {user.stand.sandbox.management_key}", key, {"limit": 0})
+    user.run("remove", "billing", "--yes")
+    assert user.stand.issued()[key]["limit"] == 0
+
+
+@pytest.mark.usefixtures("one_clock")
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_an_add_that_published_no_key_leaves_the_replaced_key_alone(user, monkeypatch, is_killed):
+    add_shop(user)
+    with monkeypatch.context() as patch:
+        if is_killed:
+            patch.setattr(workflow, "create_first_key", lambda _: sys.exit(1))
+        else:
+            fault = Fault(kind=FaultKind.ERROR, status=400, method="POST", path="*/keys")
+            user.stand.sandbox.faults.add(fault)
+        user.add("--name", "ci", "--push", "cat", "--replaces", user.hash(user.key), code=1)
+
+    assert_quiet_for_weeks(user)
+
+    if is_killed:
+        user.run("remove", "ci", "--yes")
+    assert "left behind" not in user.run("keys")
+    user.add(user.env, "--name", "ci")
+    assert user.served("ci") == user.key
+    user.run("status")
+
+
+@pytest.mark.usefixtures("one_clock")
+def test_a_replaced_key_is_kept_if_the_push_of_its_successor_failed(user):
+    user.add("--name", "ci", "--push", "false", "--replaces", user.hash(user.key), code=3)
+    user.run("remove", "ci", "--yes")
+    assert_quiet_for_weeks(user)
+    assert user.hash(user.key) in working(user)
+
+
+def test_a_restore_recreates_the_file_of_a_kept_key_but_not_of_a_revoked_key(user):
+    user.add(user.env)
+    add_shop(user)
+    user.run("remove", "billing", "--yes")
+    user.run("remove", "shop", "--revoke", "--yes")
+    user.run("store", "backup", "backup.db")
+    shutil.rmtree(user.store)
+
+    assert "billing.env" in user.run("store", "restore", "backup.db", "--yes")
+
+    assert user.served() == user.key
+    assert not (user.store / "secret/shop.env").exists()
+
+
+@pytest.mark.usefixtures("one_clock", "instant_sleep")
+def test_an_add_whose_new_key_was_lost_raises_no_alarm_and_can_be_repeated(user):
+    add_shop(user)
+    command = ("--name", "ci", "--push", "cat", "--replaces", user.hash(user.key))
+    user.stand.sandbox.faults.add(
+        Fault(kind=FaultKind.TRUNCATE, method="POST", path="*/keys", count=None)
+    )
+    user.add(*command, code=1)
+    user.stand.sandbox.faults.clear()
+    assert_quiet_for_weeks(user)
+    user.add(*command)
+    assert user.stand.issued()[user.hash(user.served("ci"))]["limit"] == 50

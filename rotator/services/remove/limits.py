@@ -1,0 +1,42 @@
+"""Finds the limit that a removed target's served key gets back. Changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from rotator.core.keys.model import IssuedKey, KeyLimit
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.spending.limits import count_against_limit, resolve_limit
+
+
+def find_limit_to_restore(
+    snapshot: Snapshot, key: IssuedKey, account: Mapping[str, IssuedKey]
+) -> KeyLimit | None:
+    """Return the served key's whole periodic limit if rotator has lowered it, or else None.
+
+    Once a target's keys have spent its limit together, rotator lowers each key's limit to what that
+    key has spent. After the removal, no run would raise the limit again when it resets.
+    """
+    ledger = snapshot.ledger
+    settings = snapshot.target.key
+    if key.limit is None or key.limit_reset is None or key.limit > _compute_total_spent(key):
+        return None
+    current = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+    warning = ledger.warned if ledger.warned is not None and ledger.warned.share >= 100 else None
+    if settings.limit is not None:
+        whole = resolve_limit(settings, key)
+    elif warning is not None and key.hash not in snapshot.delivery_record.kept:
+        whole = replace(current, amount=warning.limit, reset=warning.reset)
+    else:
+        return None
+    if whole.reset != current.reset or whole.amount is None or whole.amount <= key.limit:
+        return None
+    # An operator must have lowered the limit if the target has never reached it.
+    keys = filter(None, (account.get(entry.hash) for entry in ledger.list_tracked_keys()))
+    spent = sum(count_against_limit(whole, tracked) or 0.0 for tracked in keys)
+    return whole if warning is not None or spent >= whole.amount else None
+
+
+def _compute_total_spent(key: IssuedKey) -> float:
+    return count_against_limit(KeyLimit(None, None, key.include_byok_in_limit), key) or 0.0
