@@ -11,6 +11,7 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 
 KeyPath = tuple[str | int, ...]
 """The keys and array indexes that lead to a value, such as ``("target", 2, "name")``."""
@@ -68,7 +69,9 @@ def index_statements(document: str) -> Sequence[Statement]:
     return _scan(document).statements
 
 
+@lru_cache(maxsize=1)
 def _scan(document: str) -> _TomlScanner:
+    """Scan a document. The result is cached, because one edit looks up many positions."""
     scanner = _TomlScanner(document)
     with suppress(IndexError, ValueError, RecursionError):
         scanner.scan_document()

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rotator.config import toml_positions
+from rotator.config.toml_edit import set_value
 from rotator.config.toml_positions import KeyPath, find_line, index_key_lines
 
 DOCUMENT = '''\
@@ -169,3 +171,13 @@ def test_any_generated_document_is_indexed_completely(
 @given(st.text(alphabet="ab[]{}=\"'\\#.,\n ", max_size=40))
 def test_invalid_toml_does_not_crash_the_index(text: str) -> None:
     assert all(1 <= line <= text.count("\n") + 1 for line in index_key_lines(text).values())
+
+
+def test_an_edit_scans_the_document_only_once(monkeypatch) -> None:
+    scanned = []
+    scanner = toml_positions._TomlScanner
+    monkeypatch.setattr(
+        toml_positions, "_TomlScanner", lambda text: scanned.append(text) or scanner(text)
+    )
+    set_value('[[target]]\nname = "scanned-once"\n', ("target", 0, "key", "limit"), 5)
+    assert len(scanned) == 1
