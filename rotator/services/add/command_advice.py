@@ -12,7 +12,8 @@ from pathlib import Path
 from rotator.adapters.hooks import INHERITED_ENV_VARS
 from rotator.config.editor import SHELL
 from rotator.core.formatting import format_names
-from rotator.services.add.compose_advice import list_compose_warnings, read_project_file
+from rotator.services.add.compose_advice import list_compose_warnings
+from rotator.services.add.compose_variables import read_project_file
 from rotator.services.add.model import AddRequest
 from rotator.services.common.hook_commands import (
     SimpleCommand,

@@ -6,19 +6,14 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from rotator.adapters import application_files
 from rotator.core.formatting import format_names
 from rotator.env_file import parse_env_file
-from rotator.services.common.hook_commands import SimpleCommand, find_compose_files
-
-_COMMENT = re.compile(r"(?m)(?:^|[ \t])#.*")
-_REFERENCE = re.compile(r"\$\$|\$\{([A-Za-z_]\w*)(:?[-+])?|\$([A-Za-z_]\w*)")
-"""Matches an escaped dollar sign, or a variable and the operator that makes it optional."""
-
-_NAME_WITHOUT_VALUE = re.compile(
-    r"""(?m)^[ \t]*(?:- +["']?([A-Za-z_]\w*)["']?|([A-Za-z_]\w*):)[ \t\r]*$"""
+from rotator.services.add.compose_variables import (
+    list_lost_variables,
+    read_compose_files,
+    read_project_file,
 )
-"""Matches the entries of `environment` that pass a shell's variable on, and some other lines."""
+from rotator.services.common.hook_commands import SimpleCommand, find_compose_files
 
 
 def list_compose_warnings(
@@ -35,11 +30,12 @@ def list_compose_warnings(
     files = find_compose_files(command)
     if "up" not in command.words or not files:
         return
-    text = _COMMENT.sub("", "\n".join(map(read_project_file, files)))
+    texts = read_compose_files(files)
+    text = "\n".join(texts.values())
     project = (*command.list_option_paths("--project-directory"), files[0].parent)[0]
     env_files = command.list_option_paths("--env-file") or [project / ".env"]
     defined = parse_env_file("\n".join(map(read_project_file, env_files)))
-    if provided is not None and (names := _list_lost_variables(text, defined, environ, provided)):
+    if provided is not None and (names := list_lost_variables(texts, env_files, environ, provided)):
         yield (
             f"{files[0]} takes {format_names(names, 10)} from the shell, but hooks do not inherit "
             "your environment, so Compose would recreate the containers with blank or other "
@@ -72,35 +68,5 @@ def list_compose_warnings(
         )
 
 
-def read_project_file(path: Path) -> str:
-    """Return a file's text, which may contain secrets, or "" if the file is unreadable."""
-    try:
-        return application_files.read_text(path).reveal()
-    except (OSError, ValueError):
-        return ""
-
-
 def _has_setting(text: str, name: str) -> bool:
     return re.search(rf"(?m)^[ \t]+{name}:", text) is not None
-
-
-def _list_lost_variables(
-    text: str, defined: Mapping[str, str], environ: Mapping[str, str], provided: Collection[str]
-) -> list[str]:
-    """Return the variables that would be blank in a hook, or have another value than they do now."""
-    optional = {listed or mapped for listed, mapped in _NAME_WITHOUT_VALUE.findall(text)}
-    required = set()
-    for braced, operator, plain in _REFERENCE.findall(text):
-        if operator:
-            optional.add(braced)
-        elif braced or plain:
-            required.add(braced or plain)
-    changed = {
-        name
-        for name in optional | required
-        if environ.get(name) and environ[name] != defined.get(name)
-        # The file's key is the one that rotator keeps current.
-        if "sk-or-" not in defined.get(name, "")
-    }
-    # A variable that is not set now may have been set when the containers were created.
-    return sorted((changed | (required - defined.keys())) - set(provided))
