@@ -66,6 +66,14 @@ def test_the_import_works_on_the_embedded_store(embedded: Stand) -> None:
     assert (embedded.store / "secret/customer-keys/gamma.env").is_file()
 
 
+def test_the_commands_take_over_an_existing_key(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=blocks("toml")[0])
+    key = stand.make_key()
+    (stand.folder / "existing.csv").write_text(f"member,api_key\nacme,{key}\n", encoding="utf-8")
+    run_commands(stand, "Take over your customers' existing keys")
+    assert key in stand.sandbox.vault.read("customer-keys/acme")["data"].values()
+
+
 def test_a_key_that_was_mailed_to_a_student_works_until_the_course_is_over(stand: Stand) -> None:
     (policy,) = (block for block in blocks("toml") if "[policy.course]" in block)
     stand.write([], more=f'{GROUP}policy = "course"\n{policy}')
