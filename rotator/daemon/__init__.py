@@ -16,8 +16,8 @@ Threads:
   usage.
   Different jobs run concurrently, but a job never overlaps with itself.
 * The workers (`controller.workers`) reconcile targets. A target has one worker at a time.
-* The notification thread (`notifications`) and the HTTP server's threads read `DaemonState`, but
-  never write it. A request can start the job in `customer_wakeup`, and queue a reconcile.
+* The notification thread (`notifications`) and the HTTP server's threads read `DaemonState`. The
+  notification thread also records there whether its alerts were delivered. A request can start the job in `customer_wakeup`, and queue a reconcile.
 
 Locks:
 

@@ -13,6 +13,7 @@ from functools import partial
 
 from rotator.adapters.logs.format import log_context
 from rotator.core.model.alerts import AlertSet
+from rotator.core.model.health import Attempt
 from rotator.core.model.snapshot import ProcessIdentity, Snapshot
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
@@ -59,15 +60,18 @@ class AccountWatcher:
         reconciler: Reconciler,
         read_identity: Callable[[], ProcessIdentity],
         sync_customers: Callable[[], object] = lambda: None,
+        poll_expiry: Callable[[], object] = lambda: None,
     ) -> None:
         """Create both jobs, without starting them.
 
         Args:
             read_identity: reads this installation's current identity from Vault.
             sync_customers: updates the set of targets from the customer lists, before each resync.
+            poll_expiry: looks up when rotator's credentials expire, after each complete resync.
         """
         self._state = state
         self._sync_customers = sync_customers
+        self._poll_expiry = poll_expiry
         self._reconciler = reconciler
         self._read_identity = read_identity
         self._next_listing_at = self._rate_limited_at = float("-inf")
@@ -134,7 +138,9 @@ class AccountWatcher:
             # once.
             error.already_logged = error.detail == self._last_listing_error
             self._last_listing_error = error.detail
-            if isinstance(error, UnauthorizedError):
+            is_key_rejected = isinstance(error, UnauthorizedError)
+            state.listing_attempt = Attempt(state.awake_seconds, str(error), is_key_rejected)
+            if is_key_rejected:
                 context.rate_limiter.block_writes(str(error))
                 _log.error("all changes are stopped: %s", error)
             else:
@@ -143,6 +149,7 @@ class AccountWatcher:
                 self._rate_limited_at = started_at
                 self._next_listing_at = started_at + (error.retry_after or 0.0)
             return
+        state.listing_attempt = Attempt(state.awake_seconds)
         if self._last_listing_error and blocked_reason is None:
             _log.warning("the account's keys can be listed again")
         self._last_listing_error = ""
@@ -179,13 +186,14 @@ class AccountWatcher:
         """Resync all targets, and publish the result in the daemon's state (resync job).
 
         If the keys cannot be listed, the listing job restarts the resync after its next success. A
-        complete resync also looks up when the management key expires.
+        complete resync also looks up when rotator's credentials expire.
 
         The customer lists are synced first. Nothing is done during a Vault outage or a shutdown.
         """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
             return
+        previous_listing = state.listing_attempt
         with log_context(job="resync"):
             # Sync first, so that every key is reconciled against the current limit of its plan.
             self._sync_customers()
@@ -195,6 +203,12 @@ class AccountWatcher:
             except Exception as error:
                 state.resync_error = type(error).__name__
                 raise
+        # A resync can take long, so the listing job may have a more recent result by now.
+        if state.listing_attempt is previous_listing:
+            is_key_rejected = state.management_key_error() is not None
+            state.listing_attempt = Attempt(
+                state.awake_seconds, report.listing_error, is_key_rejected
+            )
         self._resync_retry_pending = report.listing_error is not None
         state.resync_error = report.listing_error
         if report.listing_error is not None:
@@ -208,10 +222,7 @@ class AccountWatcher:
             extra=key_counts,
         )
         self._last_key_counts = key_counts
-        try:
-            state.key_expires_at = context.issuer.whoami_management().expires_at
-        except ServiceError as error:
-            _log.warning("failed to read the management key's expiry: %s", error)
+        self._poll_expiry()
         state.resynced_at = state.clock.now()
 
     def _resync_all_targets(self, context: Context) -> ResyncReport:

@@ -112,6 +112,9 @@ class AlertDispatcher:
     An instance is not thread-safe, and belongs to one thread. Processes are coordinated by
     check-and-set writes of the sent-alerts document. While that document cannot be written, the
     instance keeps the record in memory, so that it can report a Vault outage exactly once.
+
+    Attributes:
+        has_undelivered_alerts: whether every destination refused alerts that are still pending.
     """
 
     def __init__(self, notifier: Notifier, instance: str, *, will_retry: bool = True) -> None:
@@ -122,11 +125,12 @@ class AlertDispatcher:
             will_retry: whether the caller retries soon after a failed send. If not, the first send
                 already falls back to a short message.
         """
+        self.has_undelivered_alerts = False
         self._notifier = notifier
         self._instance = instance
         self._consecutive_failures = 0 if will_retry else _FAILURES_BEFORE_SHORT_MESSAGE
-        self._failure_logged = False
         self._cached_sent_alerts: SentAlerts = {}
+        self._resolved_subjects: set[str] = set()
         self._is_cache_saved = True
         self._sent_alerts_unknown = True
 
@@ -162,6 +166,9 @@ class AlertDispatcher:
             return
         lines = _format_lines(find_new_alerts(sent_alerts, alert_sets), alert_sets)
         updated = mark_alerts_sent(sent_alerts, alert_sets, context.clock.now())
+        self._resolved_subjects |= sent_alerts.keys() - updated.keys()
+        if not lines:
+            self.has_undelivered_alerts = False
         if updated == sent_alerts and self._is_cache_saved:
             self._cached_sent_alerts = sent_alerts
         elif self._write_sent_alerts(context, updated, version) and lines and not self._send(lines):
@@ -189,15 +196,15 @@ class AlertDispatcher:
                 is_last_attempt=self._consecutive_failures >= _FAILURES_BEFORE_SHORT_MESSAGE,
             )
         except ServiceError as error:
-            if not self._failure_logged:
+            if not self.has_undelivered_alerts:
                 _log.error("failed to send notification, will retry: %s", error)
-            self._failure_logged = True
+            self.has_undelivered_alerts = True
             self._consecutive_failures += 1
             return False
         if failed_destinations:
             _log.error("notification did not reach all destinations: %s", failed_destinations)
         self._consecutive_failures = 0
-        self._failure_logged = False
+        self.has_undelivered_alerts = False
         return True
 
     def _read_sent_alerts(self, context: Context) -> tuple[SentAlerts, int | None]:
@@ -219,10 +226,14 @@ class AlertDispatcher:
         except (ValueError, TypeError, KeyError, AttributeError):
             stored = {}  # the document is damaged, so open alerts are sent again
         self._sent_alerts_unknown = False
-        return (
-            stored if self._is_cache_saved else {**stored, **self._cached_sent_alerts},
-            record.version,
-        )
+        if self._is_cache_saved:
+            self._resolved_subjects.clear()
+            return stored, record.version
+        # An unwritable document still has the resolved alerts, whose end must not be sent again.
+        unresolved = {
+            subject: stored[subject] for subject in stored.keys() - self._resolved_subjects
+        }
+        return {**unresolved, **self._cached_sent_alerts}, record.version
 
     def _write_sent_alerts(
         self, context: Context, sent_alerts: SentAlerts, version: int | None

@@ -11,6 +11,7 @@ from datetime import datetime
 
 from rotator.core.formatting import capitalize_first
 from rotator.core.model.alerts import AlertSet, build_target_alerts
+from rotator.core.model.health import Health
 from rotator.core.planner.lost_limit import build_lost_limit_alerts
 from rotator.core.reasons import Reason
 from rotator.core.rules.unused_key import build_unused_key_alerts
@@ -90,7 +91,6 @@ def collect_target_alerts(
 
 
 def collect_global_alerts(
-    management_key_error: str | None,
     roster_warnings: Mapping[str, str],
     credit: CreditBalance | None,
     now: datetime,
@@ -107,11 +107,7 @@ def collect_global_alerts(
         store_title: what messages call the store.
     """
     roster_alerts = {name: text for text, name in roster_warnings.items()}
-    key_message = f"No key is changed: {management_key_error}"
     return {
-        f"{GLOBAL_SUBJECT_PREFIX}key": AlertSet(
-            now, {"refused": key_message} if management_key_error else {}
-        ),
         f"{GLOBAL_SUBJECT_PREFIX}customers": AlertSet(
             now, roster_alerts, legacy_names=roster_alerts
         ),
@@ -125,6 +121,40 @@ def collect_global_alerts(
             if credit is not None
             else {}
         ),
+    }
+
+
+def build_management_key_alerts(
+    error: str | None, now: datetime, *, has_listed_keys: bool
+) -> dict[str, AlertSet]:
+    """Return the alert about a rejected management key, which only a successful listing resolves."""
+    if error is None and not has_listed_keys:
+        return {}
+    alerts = {"refused": f"No key is changed: {error}"} if error else {}
+    resolved_message = "OpenRouter accepts the management key again"
+    return {f"{GLOBAL_SUBJECT_PREFIX}key": AlertSet(now, alerts, resolved_message=resolved_message)}
+
+
+def build_health_alerts(context: Context, health: Health, process: str) -> dict[str, AlertSet]:
+    """Return the alert about a lasting failure, which only evidence of success resolves.
+
+    Args:
+        process: identifies what has failed, so that a healthy process beside it resolves nothing.
+    """
+    host = context.identity.host
+    alerts = {}
+    if health.lasting_error is not None:
+        alerts["failing"] = (
+            f"rotator on {host} has been unable to rotate or monitor keys for at least an hour, "
+            f"and keeps trying. {health.lasting_error}"
+        )
+    elif not health.has_succeeded:
+        return {}
+    resolved_message = f"rotator on {host} works again"
+    return {
+        f"{GLOBAL_SUBJECT_PREFIX}health {process}": AlertSet(
+            context.clock.now(), alerts, resolved_message=resolved_message
+        )
     }
 
 
@@ -184,7 +214,12 @@ def build_configuration_alerts(
     host = context.identity.host
     text = f"{host} changes no key until its configuration is corrected: {error}"
     alerts = {"unusable": text} if error is not None else {}
-    return {f"{GLOBAL_SUBJECT_PREFIX}configuration {host}": AlertSet(context.clock.now(), alerts)}
+    resolved_message = f"{host} can use its configuration again"
+    return {
+        f"{GLOBAL_SUBJECT_PREFIX}configuration {host}": AlertSet(
+            context.clock.now(), alerts, resolved_message=resolved_message
+        )
+    }
 
 
 def operator_action_alerts(question: str, now: datetime) -> dict[str, AlertSet]:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from math import inf
 
 from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.health import assess_daemon_health
 from rotator.daemon.jobs import BackgroundJob
 
 _log = logging.getLogger(__name__)
@@ -27,11 +28,11 @@ class PingJob:
         self._last_failure = ""
 
     def start_if_due(self) -> None:
-        """Start a ping, unless the daemon is starting, hung or cut off from its store."""
+        """Start a ping if the daemon can do its job, and none of its threads is hung."""
         state = self._state
         now = state.clock.monotonic()
-        is_working = state.may_act() and state.resynced_at is not None
-        if now >= self._next_at and is_working and state.unhealthy_reason() is None:
+        can_work = assess_daemon_health(state).can_work
+        if now >= self._next_at and can_work and state.unhealthy_reason() is None:
             self._next_at = now + PING_INTERVAL_SECONDS
             self._job.start()
 

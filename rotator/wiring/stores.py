@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from rotator.config import Config, SecretResolver
 from rotator.config.schema import StoreConfig, VaultConfig
+from rotator.core.model.credential_expiry import ExpiringCredential
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef, fold_case
 from rotator.ports import Clock, KeySearch
@@ -78,6 +79,10 @@ class StoreBackend(ABC):
     @abstractmethod
     def list_permission_warnings(self) -> list[str]:
         """Return a warning, with the fix, if other users of this machine can read the store."""
+
+    def look_up_expiring_login(self) -> ExpiringCredential | None:
+        """Return the credential for the store's login, if there is one that is known to expire."""
+        return None
 
     @abstractmethod
     def maintain(self) -> None:
@@ -160,6 +165,20 @@ class VaultBackend(StoreBackend):
     def list_permission_warnings(self) -> list[str]:
         """Return none, because Vault's policies control access."""
         return []
+
+    def look_up_expiring_login(self) -> ExpiringCredential | None:
+        """Return an AppRole's secret ID, unless the policy denies its lookup."""
+        auth = self.table.auth
+        if auth.method != "approle" or auth.wrapped:
+            return None
+        token = self.vault.token()
+        if token.secret_id_ends is None:
+            return None
+        path = f"auth/{auth.mount}/role/{token.role}/secret-id"
+        advice = f"run `vault write -f {path}`, and store the new secret ID in {auth.secret_id}"
+        return ExpiringCredential(
+            "Vault secret ID", token.secret_id_created_at, token.secret_id_ends, advice
+        )
 
     def maintain(self) -> None:
         """Renew the token if it is due. Other calls do so too, but an idle daemon makes none."""

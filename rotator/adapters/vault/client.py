@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -82,6 +82,7 @@ class VaultTokenInfo:
         secret_id_ends: when the AppRole secret ID expires; None if never, or if unknown.
         has_parent: whether it is a child token, which is revoked together with its parent.
         expiry_error: why the lookup of `secret_id_ends` failed, or None.
+        secret_id_created_at: when a secret ID that expires was created, or None.
     """
 
     policies: frozenset[str]
@@ -91,6 +92,7 @@ class VaultTokenInfo:
     secret_id_ends: datetime | None = None
     has_parent: bool = False
     expiry_error: str | None = None
+    secret_id_created_at: datetime | None = field(default=None, kw_only=True)
 
 
 class VaultClient:
@@ -396,14 +398,15 @@ class VaultClient:
             *_as_string_list(data.get("policies")),
             *_as_string_list(data.get("identity_policies")),
         ]
-        secret_id_ends = None
+        lifetime = None
         expiry_error = None
         try:
-            secret_id_ends = self._fetch_secret_id_expiry(role) if role is not None else None
+            lifetime = self._fetch_secret_id_lifetime(role) if role is not None else None
         except ServiceError as error:
             expiry_error = error.detail
         except ValueError:
             expiry_error = "Vault returned no expiry, for example because its uses are exhausted"
+        secret_id_created_at, secret_id_ends = lifetime or (None, None)
         return VaultTokenInfo(
             policies=frozenset(policies),
             ttl=timedelta(seconds=ttl) if ttl is not None else None,
@@ -412,10 +415,11 @@ class VaultClient:
             secret_id_ends=secret_id_ends,
             has_parent=data.get("orphan") is False,
             expiry_error=expiry_error,
+            secret_id_created_at=secret_id_created_at,
         )
 
-    def _fetch_secret_id_expiry(self, role: str) -> datetime | None:
-        """Return when the AppRole secret ID expires; None if never, or if it is wrapped.
+    def _fetch_secret_id_lifetime(self, role: str) -> tuple[datetime, datetime] | None:
+        """Return the secret ID's creation and expiry; None if it never expires, or is wrapped.
 
         Raises:
             ServiceError: the lookup failed.
@@ -432,7 +436,9 @@ class VaultClient:
             needs=f"update on auth/{login.mount}/role/{role}/secret-id/lookup",
         ).data
         expires_at = datetime.fromisoformat(str(data.get("expiration_time")))
-        return expires_at if expires_at.year > 1 else None  # Vault writes "never" as year 1
+        if expires_at.year == 1:  # Vault writes "never" as year 1
+            return None
+        return datetime.fromisoformat(str(data.get("creation_time"))), expires_at
 
     def capabilities(self, paths: Iterable[str]) -> dict[str, frozenset[str]] | None:
         """Look up the capabilities of rotator's token on the given paths.

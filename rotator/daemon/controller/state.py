@@ -10,6 +10,7 @@ from datetime import datetime
 from rotator.config import Config
 from rotator.core.formatting import format_target_count
 from rotator.core.model.alerts import AlertSet
+from rotator.core.model.health import Attempt
 from rotator.core.spending.credit import CreditBalance
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.target_registry import TargetRegistry
@@ -76,6 +77,15 @@ class DaemonState:
         key_alerts: the alerts about unmanaged and exempt keys, by subject (listing and resync jobs;
             a lost update is repeated by the next listing).
         customer_lists: the customer lists behind the targets (`Daemon._apply_target_set`).
+        awake_seconds: how long the daemon has run while the machine was awake (timer thread). The
+            times of the following attributes are on this clock.
+        last_paused_at: when the daemon was last starting or in an outage (timer thread).
+        failing_since: the first failure since all dependencies last worked, or None (timer thread).
+        listing_attempt: the result of the latest key listing (listing and resync jobs).
+        store_attempt: the result of the latest check of the store (liveness job).
+        audit_attempt: the same for the audit trail (liveness job).
+        has_undelivered_alerts: whether a pending notification reached nobody (notification thread).
+        expiry_alerts: the alerts about rotator's own credentials, by subject (resync job).
     """
 
     config: Config
@@ -103,6 +113,14 @@ class DaemonState:
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     key_alerts: Mapping[str, AlertSet] = field(default_factory=dict)
     customer_lists: tuple[CustomerList, ...] = ()
+    awake_seconds: float = field(default=0.0, kw_only=True)
+    last_paused_at: float = field(default=0.0, kw_only=True)
+    failing_since: float | None = field(default=None, kw_only=True)
+    listing_attempt: Attempt | None = field(default=None, kw_only=True)
+    store_attempt: Attempt | None = field(default=None, kw_only=True)
+    audit_attempt: Attempt | None = field(default=None, kw_only=True)
+    has_undelivered_alerts: bool = field(default=False, kw_only=True)
+    expiry_alerts: Mapping[str, AlertSet] = field(default_factory=dict, kw_only=True)
 
     @property
     def store_title(self) -> str:
@@ -159,13 +177,15 @@ class DaemonState:
             return (
                 f"{activity.thread} ({activity.task}) has {doing} for {now - activity.since:.0f} s"
             )
-        heartbeat_timeout = max(
-            _MIN_HEARTBEAT_TIMEOUT_SECONDS, 4 * self.config.daemon.heartbeat.total_seconds()
-        )
+        heartbeat_timeout = self.heartbeat_timeout_seconds()
         heartbeat_age = now - self.heartbeat_at if self.heartbeat_at is not None else 0.0
         return (
             f"no heartbeat for {heartbeat_age:.0f} s" if heartbeat_age > heartbeat_timeout else None
         )
+
+    def heartbeat_timeout_seconds(self) -> float:
+        """Return the longest gap between the heartbeats of a daemon that is running normally."""
+        return max(_MIN_HEARTBEAT_TIMEOUT_SECONDS, 4 * self.config.daemon.heartbeat.total_seconds())
 
     def question(self) -> str | None:
         """Return the question that an operator must answer before the daemon can start, or None."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 
 from rotator.core.formatting import capitalize_first, format_age
 from rotator.daemon.controller.state import DaemonState, Outage
@@ -53,10 +54,14 @@ class VaultOutageDetector:
     def check_recovery(self) -> bool:
         """Probe Vault during an outage. If it responds, end the outage and return True.
 
-        Returns False, without a probe, if there is no outage.
+        Returns False, without a probe, if there is no outage. A failed probe updates the cause,
+        because a Vault that was down may come back sealed.
         """
         outage = self._state.outage
-        if outage is None or self._probe_outage_cause() is not None:
+        if outage is None:
+            return False
+        if (cause := self._probe_outage_cause()) is not None:
+            self._state.outage = replace(outage, cause=cause)
             return False
         seconds = (self._state.clock.now() - outage.since).total_seconds()
         store = capitalize_first(self._state.store_title)

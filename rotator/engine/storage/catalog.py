@@ -27,6 +27,7 @@ STORED_DOCUMENTS = (
     "spend/$period",
     "spend/changed",
     "spend/delivery-$target",
+    "spend/health",
     "spend/incidents",
     "spend/keys",
     "spend/last-run",

@@ -7,10 +7,11 @@ unwritable.
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
+from rotator.core.model.health import Attempt, Evidence
 from rotator.core.model.liveness import (
     LIVENESS_INTERVAL,
     NO_RUN,
@@ -25,12 +26,32 @@ from rotator.errors import (
     AuditUnavailableError,
     CheckAndSetConflictError,
     OperatorActionRequiredError,
+    RejectedError,
     ServiceError,
 )
 from rotator.ports import LedgerRecord, LedgerStore
 
 LIVENESS_DOCUMENT = spend_document_name("last-run")
 """Stored next to the spending reports, because Vault policies of 0.2.0 allow writes there."""
+
+
+@dataclass(frozen=True, slots=True)
+class LivenessResult:
+    """What `write_liveness` found. It uses the store and the audit trail even if nothing is due.
+
+    Attributes:
+        due_in_seconds: when the next call is due.
+    """
+
+    audit_error: str | None
+    store_error: str | None = None
+    due_in_seconds: float = LIVENESS_INTERVAL.total_seconds()
+
+    def to_evidence(self, at: float) -> Evidence:
+        return Evidence(
+            store=Attempt(at, self.store_error),
+            audit=Attempt(at, self.audit_error, has_own_alert=True),
+        )
 
 
 def write_liveness(
@@ -40,11 +61,11 @@ def write_liveness(
     is_daemon: bool,
     is_unattended: bool = False,
     needs_restart: bool = False,
-) -> float:
-    """Record that this process is running, and return the seconds until the next call is due.
+) -> LivenessResult:
+    """Record that this process is running, and return whether the store and audit trail work.
 
     The write is skipped while a running daemon's record is recent and has the same content, so that
-    several processes together write no more often than one. Errors are only logged.
+    several processes together write no more often than one. Errors are not raised.
 
     The record also says whether the audit trail is writable, which is checked here.
 
@@ -56,12 +77,14 @@ def write_liveness(
     """
     try:
         context.audit.check()
-        can_write_audit = True
+        audit_error = None
     except AuditUnavailableError as error:
         log.error("the audit trail cannot be written: %s", error)
-        can_write_audit = False
+        audit_error = str(error)
+    can_write_audit = audit_error is None
     try:
-        record = context.ledgers.read(LIVENESS_DOCUMENT)
+        if (record := _read_if_allowed(context.ledgers)) is None:
+            return LivenessResult(audit_error)
         now = record.vault_time
         previous = _decode_last_run(record)
         is_unchanged = (
@@ -73,7 +96,7 @@ def write_liveness(
         if previous is not None and is_unchanged and previous.is_healthy(now):
             remaining = previous.at + LIVENESS_INTERVAL - now
             if timedelta() < remaining <= LIVENESS_INTERVAL and previous.is_daemon_running(now):
-                return remaining.total_seconds()
+                return LivenessResult(audit_error, due_in_seconds=remaining.total_seconds())
         next_at = now + LIVENESS_INTERVAL if is_daemon else None
         history = RunHistory() if previous is None or is_daemon else previous.history
         if is_unattended:
@@ -93,7 +116,17 @@ def write_liveness(
         pass
     except ServiceError as error:
         log.debug("failed to write the liveness record: %s", error)
-    return LIVENESS_INTERVAL.total_seconds()
+        return LivenessResult(audit_error, str(error))
+    return LivenessResult(audit_error)
+
+
+def _read_if_allowed(ledgers: LedgerStore) -> LedgerRecord | None:
+    """Read the liveness record. Return None under 0.1.0's Vault policy, which does not cover it."""
+    try:
+        return ledgers.read(LIVENESS_DOCUMENT)
+    except RejectedError:
+        ledgers.read(INSTALLATION_DOCUMENT)  # fails too if the whole policy was withdrawn
+        return None
 
 
 def mark_daemon_stopped(context: Context) -> None:

@@ -11,6 +11,7 @@ from rotator.config import Config
 from rotator.daemon.notifications import (
     notify_audit_unavailable,
     notify_configuration_error,
+    notify_failed_run,
     notify_store_unavailable,
 )
 from rotator.engine.context import Context
@@ -59,16 +60,20 @@ def report_audit_failure(
             notify_audit_unavailable(sender.notifier, context, error)
 
 
-def report_store_failure(runtime: Runtime, caller: Caller, error: ServiceError) -> None:
-    """Send a notification if `error` comes from the store. A failure only warns."""
-    if runtime.notifier is not None and error.is_store_error:
-        with _warning_on_failure(caller):
-            notify_store_unavailable(
-                runtime.notifier,
-                runtime.context(asks=False),
-                runtime.config.backend.kind.title,
-                error,
-            )
+def report_run_failure(runtime: Runtime, caller: Caller, error: Exception) -> None:
+    """Notify of an error of the store now, and of any other once it lasts. A failure only warns."""
+    if runtime.notifier is None:
+        return
+    context = runtime.context(asks=False)
+    store_title = runtime.config.backend.kind.title
+    with _warning_on_failure(caller):
+        if isinstance(error, ServiceError) and error.is_store_error:
+            notify_store_unavailable(runtime.notifier, context, store_title, error)
+        elif isinstance(error, RotatorError):
+            notify_failed_run(runtime.notifier, context, store_title, str(error))
+        else:  # the message of an unknown exception may contain a secret
+            cause = f"unexpected {type(error).__name__}: run `rotator run --once` for details"
+            notify_failed_run(runtime.notifier, context, store_title, cause)
 
 
 def report_configuration_error(config: Config, caller: Caller, error: ConfigurationError) -> None:

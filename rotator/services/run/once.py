@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rotator.config import Config
 from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import Action, summarize_actions
+from rotator.core.model.health import Attempt, assess_health
 from rotator.core.planner.status import TargetStatus
+from rotator.daemon.expiry_alerts import collect_expiry_alerts
 from rotator.daemon.notifications import (
     notify_operator_action_required,
     notify_run_result,
@@ -22,12 +24,14 @@ from rotator.engine.storage.catalog import refresh_stored_documents
 from rotator.engine.storage.liveness import write_liveness
 from rotator.errors import (
     AuditUnavailableError,
+    ConfigurationError,
     OperatorActionRequiredError,
     ServiceError,
+    ShutdownRequestedError,
     TransientError,
 )
 from rotator.services.common.connection import Caller, current_operator, open_runtime
-from rotator.services.run.failures import report_audit_failure, report_store_failure
+from rotator.services.run.failures import report_audit_failure, report_run_failure
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 from rotator.wiring.ping import ping_if_configured
@@ -66,6 +70,7 @@ class SingleRunResult:
         interrupted: whether the run was asked to stop before its end.
         management_key_rejected: whether OpenRouter rejected the management key.
         pending_rotations: the targets whose forced rotation has failed or would have to wait.
+        can_work: whether the run has shown that rotator can do its job.
     """
 
     targets: tuple[ReconciledTarget, ...]
@@ -75,6 +80,7 @@ class SingleRunResult:
     interrupted: bool
     management_key_rejected: bool
     pending_rotations: tuple[str, ...]
+    can_work: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,8 +96,8 @@ def reconcile_all_once(
     """Reconcile every target once. A failure of one target is part of the result.
 
     A temporary error while opening the installation is returned as `RunNotStarted`. The run also
-    sends the notifications that are due, and writes the liveness record. A completed run ends with
-    the ping, even if a target has failed, because notifications report that.
+    sends the notifications that are due, and writes the liveness record. If rotator can do its job,
+    the run ends with the ping, even if a target has failed, because notifications report that.
 
     With `force`, every target is rotated, as after SIGUSR1 in the daemon.
 
@@ -110,12 +116,14 @@ def reconcile_all_once(
         except AuditUnavailableError as error:
             report_audit_failure(config, caller, error, runtime)
             raise
-        except ServiceError as error:
+        except (OperatorActionRequiredError, ConfigurationError, ShutdownRequestedError):
+            raise  # the first two have their own alerts, and a stop is no failure
+        except Exception as error:
             if runtime is not None:
-                report_store_failure(runtime, caller, error)
+                report_run_failure(runtime, caller, error)
             raise
-        is_completed = isinstance(result, SingleRunResult) and not result.interrupted
-        if is_completed and (failure := ping_if_configured(config, runtime.secret_resolver)):
+        can_work = isinstance(result, SingleRunResult) and result.can_work
+        if can_work and (failure := ping_if_configured(config, runtime.secret_resolver)):
             caller.warn(failure)
         return result
 
@@ -133,7 +141,7 @@ def _start_and_reconcile(
             )
         raise
     except TransientError as error:
-        report_store_failure(runtime, caller, error)
+        report_run_failure(runtime, caller, error)
         return RunNotStarted(error)
     runtime.audit_start(context)
     return _reconcile_and_notify(runtime, context, caller, forced_by)
@@ -142,7 +150,7 @@ def _start_and_reconcile(
 def _reconcile_and_notify(
     runtime: Runtime, context: Context, caller: Caller, forced_by: str | None
 ) -> SingleRunResult:
-    """Reconcile all targets, poll credits and spending, notify, and write the liveness record.
+    """Reconcile all targets, poll credits and spending, write the liveness record, and notify.
 
     Returns a summary of each target, with the run's warnings. A failed poll is ignored. Also
     refreshes the shared documents.
@@ -158,13 +166,24 @@ def _reconcile_and_notify(
         credit = poll_credit(context)
     with suppress(ServiceError):
         anomalies = poll_spend_anomalies(context)
+    liveness = write_liveness(
+        context, rules_digest=config.rules, is_daemon=False, is_unattended=not caller.has_terminal
+    )
+    now = context.clock.now().timestamp()
+    is_key_rejected = context.rate_limiter.blocked_reason() is not None
+    listing = None if run.stopped else Attempt(now, run.listing_failed, is_key_rejected)
+    evidence = replace(liveness.to_evidence(now), listing=listing)
     if runtime.notifier is not None:
         key_alerts = None
         if run.account is not None:
             snapshots = (report.snapshot for report in run.reports.values() if report.snapshot)
             unmanaged = config.openrouter.warn_unmanaged_keys
             key_alerts = collect_key_alerts(context, snapshots, run.account, unmanaged=unmanaged)
-        notify_run_result(
+            key_expires_at = None
+            with suppress(ServiceError):
+                key_expires_at = context.issuer.whoami_management().expires_at
+            key_alerts |= collect_expiry_alerts(runtime, context, key_expires_at)
+        is_delivered = notify_run_result(
             runtime.notifier,
             context,
             run.reports | run.others,
@@ -173,11 +192,10 @@ def _reconcile_and_notify(
             anomalies,
             store_title=config.backend.kind.title,
             key_alerts=key_alerts,
+            evidence=evidence,
         )
+        evidence = replace(evidence, has_undelivered_alerts=not is_delivered)
     refresh_stored_documents(context, config.groups)
-    write_liveness(
-        context, rules_digest=config.rules, is_daemon=False, is_unattended=not caller.has_terminal
-    )
     credit_warnings = (
         credit.build_alerts().values() if credit is not None and credit.is_exhausted else ()
     )
@@ -193,8 +211,9 @@ def _reconcile_and_notify(
         warnings=(*roster_warnings, *credit_warnings),
         listing_error=run.listing_failed,
         interrupted=run.stopped,
-        management_key_rejected=context.rate_limiter.blocked_reason() is not None,
+        management_key_rejected=is_key_rejected,
         pending_rotations=run.pending_rotations,
+        can_work=assess_health(evidence).can_work,
     )
 
 

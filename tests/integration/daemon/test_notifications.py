@@ -550,4 +550,5 @@ def test_single_runs_notify_once_of_a_configuration_error(
         stand.path.write_text(text if is_valid else text.replace(valid, invalid))
         result = stand.call("run", "--once", NOTIFY_URL=receiver.url)
         assert result.exit_code == (0 if is_valid else 2), result.stderr
-    assert [cause in sent["message"] for sent in receiver.messages] == [True, True]
+    assert [cause in sent["message"] for sent in receiver.messages] == [True, False, True]
+    assert "can use its configuration again" in receiver.messages[1]["message"]

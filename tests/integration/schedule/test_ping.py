@@ -9,6 +9,7 @@ from unittest import mock
 import pytest
 
 from rotator.adapters import notify
+from rotator.core.model.health import Health
 from rotator.daemon.ping import PING_INTERVAL_SECONDS, PingJob
 from rotator.secret import Secret
 from tests.deployment.guides import blocks
@@ -118,19 +119,17 @@ def test_the_daemon_pings_at_intervals_and_only_while_it_works() -> None:
     with mock.patch("rotator.daemon.ping.BackgroundJob") as job_class:
         job = PingJob(state, str)
 
-    def pings(intervals: float, *, may_act=True, resynced_at="earlier", unhealthy=None) -> bool:
+    def pings(intervals: float, *, can_work=True, unhealthy=None) -> bool:
         state.clock.monotonic.return_value = intervals * PING_INTERVAL_SECONDS
-        state.may_act.return_value = may_act
-        state.resynced_at = resynced_at
         state.unhealthy_reason.return_value = unhealthy
         job_class.reset_mock()
-        job.start_if_due()
+        with mock.patch("rotator.daemon.ping.assess_daemon_health", return_value=Health(can_work)):
+            job.start_if_due()
         return job_class.return_value.start.called
 
-    assert not pings(0, resynced_at=None)
     assert pings(0)
     assert not pings(0.9)
-    assert not pings(1, may_act=False)
+    assert not pings(1, can_work=False)
     assert not pings(1, unhealthy="a worker is hung")
     assert pings(1)
 

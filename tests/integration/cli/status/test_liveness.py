@@ -138,12 +138,14 @@ def test_several_processes_write_no_more_often_than_one() -> None:
 
     write_liveness(harness.context, rules_digest="", is_daemon=False)
     assert (
-        write_liveness(harness.context, rules_digest="", is_daemon=True)
+        write_liveness(harness.context, rules_digest="", is_daemon=True).due_in_seconds
         == LIVENESS_INTERVAL.total_seconds()
     )  # The daemon writes a record again.
     assert written() == 2
     harness.clock.advance(timedelta(minutes=2))
-    assert 0 < write_liveness(harness.context, rules_digest="", is_daemon=True) <= 180
+    assert (
+        0 < write_liveness(harness.context, rules_digest="", is_daemon=True).due_in_seconds <= 180
+    )
     write_liveness(harness.context, rules_digest="", is_daemon=False)
     assert written() == 2
     harness.clock.advance(timedelta(minutes=3))

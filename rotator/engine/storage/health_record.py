@@ -1,0 +1,89 @@
+"""Stores what one run has to tell the next about rotator's own health."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import Any
+
+from rotator.core.model.health import Evidence, Health, assess_health
+from rotator.engine.context import Context
+from rotator.engine.storage.documents import StoredDocument
+from rotator.engine.storage.usage_reports import spend_document_name
+
+_MAX_MANAGEMENT_KEYS = 10
+"""More than one, because the processes that share a store can have different management keys."""
+
+
+@dataclass(frozen=True, slots=True)
+class _HealthRecord:
+    """The stored record.
+
+    Attributes:
+        failing_since: the Unix time of the first failed single run since the last successful one.
+            It is not kept by host, because each run of a CronJob has another host name.
+        management_keys: by a management key's expiry, when rotator started to use the key.
+    """
+
+    failing_since: float | None = None
+    management_keys: Mapping[datetime, datetime | None] = field(default_factory=dict)
+
+
+def _decode(document: Mapping[str, Any] | None) -> _HealthRecord:
+    """Parse the record. A missing or damaged one is empty."""
+    if document is None:
+        return _HealthRecord()
+    try:
+        since = document["failing_since"]
+        keys = {
+            datetime.fromisoformat(expiry): datetime.fromisoformat(start) if start else None
+            for expiry, start in document["management_keys"]
+        }
+        return _HealthRecord(None if since is None else float(since), keys)
+    except (ValueError, TypeError, KeyError):
+        return _HealthRecord()
+
+
+def _encode(record: _HealthRecord) -> dict[str, Any]:
+    keys = [
+        [expiry.isoformat(), start.isoformat() if start else None]
+        for expiry, start in record.management_keys.items()
+    ]
+    return {"failing_since": record.failing_since, "management_keys": keys[-_MAX_MANAGEMENT_KEYS:]}
+
+
+_DOCUMENT = StoredDocument(spend_document_name("health"), "health", _decode, _encode)
+
+
+def record_run_health(context: Context, evidence: Evidence) -> Health:
+    """Assess a single run together with the earlier ones. Only a change of health is written.
+
+    Raises:
+        ServiceError, AuditUnavailableError: the record could not be read or written.
+    """
+
+    def update(record: _HealthRecord, _: datetime) -> _HealthRecord | None:
+        since = assess_health(evidence, record.failing_since).failing_since
+        return None if since == record.failing_since else replace(record, failing_since=since)
+
+    return assess_health(evidence, _DOCUMENT.update(context, update).failing_since)
+
+
+def record_management_key(context: Context, expires_at: datetime) -> datetime | None:
+    """Return when the management key with this expiry replaced another expiring key, or None.
+
+    OpenRouter does not report when a management key was created, so this time stands in for that.
+    The first key on record may have been in use for any length of time.
+
+    Raises:
+        ServiceError, AuditUnavailableError: the record could not be read or written.
+    """
+
+    def add(record: _HealthRecord, now: datetime) -> _HealthRecord | None:
+        keys = record.management_keys
+        if expires_at in keys:
+            return None
+        return replace(record, management_keys={**keys, expires_at: now if keys else None})
+
+    return _DOCUMENT.update(context, add).management_keys[expires_at]
