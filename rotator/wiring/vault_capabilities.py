@@ -10,6 +10,7 @@ from rotator.config import Config
 from rotator.config.schema import VaultConfig
 from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
+from rotator.core.target import SecretRef
 from rotator.engine.context import ledger_document_name
 from rotator.engine.customers.store import roster_document_name
 from rotator.engine.storage.usage_reports import CURRENT_REPORT_NAME, spend_document_name
@@ -54,6 +55,16 @@ class VaultPolicyRule:
     purposes: tuple[str, ...]
     needed_for_read_only: bool = True
 
+    def to_read_only(self) -> VaultPolicyRule:
+        """Return the rule with only the capability to read."""
+        return replace(self, capabilities=READ_CAPABILITIES)
+
+    def to_hcl(self) -> str:
+        """Return the rule as a one-line HCL ``path`` block."""
+        capabilities = ", ".join(f'"{capability}"' for capability in self.capabilities)
+        path = self.path.replace("\\", "\\\\").replace('"', '\\"')
+        return f'path "{path}" {{ capabilities = [{capabilities}] }}'
+
 
 def required_rules(
     config: Config,
@@ -73,9 +84,7 @@ def required_rules(
         if not read_only:
             rules[rule.path] = _merge_rules(rules.get(rule.path), rule)
         elif rule.needed_for_read_only:
-            rules[rule.path] = _merge_rules(
-                rules.get(rule.path), replace(rule, capabilities=READ_CAPABILITIES)
-            )
+            rules[rule.path] = _merge_rules(rules.get(rule.path), rule.to_read_only())
     # A configured path with "data/" after the mount may have been copied from Vault's HTTP API.
     # rotator lists that folder to find out whether the folder really exists.
     for path in tuple(rules):
@@ -149,15 +158,29 @@ def spending_reader_rule(
     )
 
 
+def target_rules(
+    vault: VaultConfig, locate: Callable[[str], MountedPath], name: str, secret: SecretRef | None
+) -> Iterator[VaultPolicyRule]:
+    """Yield the rules for a target's secret, unless that is unknown, and for its ledger."""
+    purpose = (f"target {name}",)
+    if secret is not None:
+        path = locate(secret.path)
+        yield VaultPolicyRule(path.data, WRITE_CAPABILITIES, purpose, needed_for_read_only=False)
+        yield VaultPolicyRule(path.metadata, READ_CAPABILITIES, purpose)
+    ledger = locate(f"{vault.state}/{ledger_document_name(name)}")
+    yield VaultPolicyRule(ledger.data, WRITE_CAPABILITIES, purpose)
+
+
 def peer_ledger_rules(
     vault: VaultConfig, locate: Callable[[str], MountedPath]
 ) -> tuple[VaultPolicyRule, ...]:
     """Return the rules to list and read all ledgers, including those of unconfigured targets.
 
-    The rules matter only if another configuration uses the same `vault.state`.
+    They are not among the `required_rules`, because policies that were printed up to 0.7.0 lack
+    them, and must still pass `check`.
     """
     ledgers = locate(f"{vault.state}/{ledger_document_name('*')}")
-    purposes = ("other ledgers",)
+    purposes = ("ledgers of removed and renamed targets, and of other configurations",)
     return VaultPolicyRule(ledgers.metadata, ("list",), purposes), VaultPolicyRule(
         ledgers.data, READ_CAPABILITIES, purposes
     )
@@ -185,11 +208,7 @@ def _iter_rules(
         return VaultPolicyRule(locate(f"{state}/{document}").data, WRITE_CAPABILITIES, purpose)
 
     for target in config.targets:
-        secret = locate(target.secret.path)
-        purpose = (f"target {target.name}",)
-        yield VaultPolicyRule(secret.data, WRITE_CAPABILITIES, purpose, needed_for_read_only=False)
-        yield VaultPolicyRule(secret.metadata, READ_CAPABILITIES, purpose)
-        yield state_rule(ledger_document_name(target.name), purpose)
+        yield from target_rules(vault, locate, target.name, target.secret)
     for group in config.groups:
         purpose = (f"group {group.name}",)
         # In a Vault policy, + matches one path segment, so the rule covers future customers too.

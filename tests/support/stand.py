@@ -194,10 +194,10 @@ class Stand:
     def least_token(self, *, sees_others: bool = False) -> str:
         """Return a Vault token with the least-privilege policy that `vault-policy` prints.
 
-        With `sees_others`, the policy includes the optional rules that are printed as comments.
+        Without `sees_others`, it lacks the rules for all ledgers, as it did up to 0.7.0.
         """
         policy = self.call("vault-policy").stdout
-        policy = policy.replace("# path", "path") if sees_others else policy
+        policy = policy if sees_others else re.sub(r'.*/targets/\*".*', "", policy)
         rules = re.findall(r'^path "(.+)" \{ capabilities = \[(.+)\] \}$', policy, re.MULTILINE)
         allowed = {path: set(re.findall(r"\w+", capabilities)) for path, capabilities in rules}
         self.sandbox.vault.add_policy("least", allowed)

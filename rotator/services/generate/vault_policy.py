@@ -68,11 +68,11 @@ class VaultPolicy:
             if rule.purposes != purposes:
                 yield f"# {', '.join(rule.purposes)}"
             purposes = rule.purposes
-            yield _format_rule(rule)
+            yield rule.to_hcl()
         if self.optional_rules:
             yield f"# {self.optional_hint}:"
         for rule in self.optional_rules:
-            yield f"# {_format_rule(rule)}"
+            yield f"# {rule.to_hcl()}"
 
 
 def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultPolicy:
@@ -86,10 +86,11 @@ def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultP
     if (vault := config.vault) is None:
         raise ConfigurationError((_explain_vault_is_needed(config, request),))
     locate = _build_mount_locator(config, vault, request.mounts)
+    optional: tuple[VaultPolicyRule, ...] = ()
+    hint = ""
     if request.sign_up_group is None:
         rules = required_rules(config, vault, locate, read_only=request.read_only)
-        optional = () if request.read_only else peer_ledger_rules(vault, locate)
-        hint = "If another configuration has the same `vault.state`, uncomment these lines"
+        rules += peer_ledger_rules(vault, locate)
     else:
         rules = sign_up_rules(resolve_group(config, request.sign_up_group), locate)
         optional = (spending_reader_rule(vault, locate),)
@@ -169,10 +170,3 @@ def _format_header(
     yield f"Least-privilege Vault policy for {subject}, generated from {config.source}."
     if vault.namespace is not None:
         yield f"Write this policy in the namespace {vault.namespace}."
-
-
-def _format_rule(rule: VaultPolicyRule) -> str:
-    """Return a rule as a one-line HCL ``path`` block."""
-    capabilities = ", ".join(f'"{capability}"' for capability in rule.capabilities)
-    path = rule.path.replace("\\", "\\\\").replace('"', '\\"')
-    return f'path "{path}" {{ capabilities = [{capabilities}] }}'

@@ -82,10 +82,7 @@ class VaultChecks:
         ):
             return
         detail = f"found keys of targets that are not in this configuration: {format_names(names)}"
-        hint = (
-            "if another configuration with the same vault.state has these targets, add the capabilities to read its "
-            "ledgers, which `rotator vault-policy` prints last"
-        )
+        hint = "to let rotator read their ledgers, add the last two lines of `rotator vault-policy`"
         yield CheckResult("Vault rights, other ledgers", True, detail, hint, warning=True)
 
     def _check_health(self) -> CheckResult:

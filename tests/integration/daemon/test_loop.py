@@ -205,7 +205,7 @@ def test_one_targets_failure_does_not_block_other_targets(stand: Stand) -> None:
 
 
 def test_a_failed_target_is_retried_after_its_backoff(stand: Stand) -> None:
-    fault = Fault(kind=FaultKind.RATE_LIMIT, api="vault", path="*/apps/*", count=2, retry_after=0)
+    fault = Fault(kind=FaultKind.RATE_LIMIT, api="vault", path="*/apps/*", count=2, retry_after=6)
     stand.sandbox.faults.add(fault)
     clock = SettableClock()
     with running(stand, clock) as daemon:

@@ -73,6 +73,7 @@ def nonempty_lines(stderr: str) -> list[str]:
 @pytest.mark.parametrize(
     ("arrange", "cause"), VAULT_OUTAGES, ids=[arrange.__name__ for arrange, _ in VAULT_OUTAGES]
 )
+@pytest.mark.usefixtures("instant_sleep")
 def test_an_unavailable_vault_is_reported_in_one_line_and_nothing_changes(
     stand: Stand, arrange: Arrange, cause: str, words: str
 ) -> None:

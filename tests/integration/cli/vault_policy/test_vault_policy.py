@@ -148,6 +148,8 @@ def works(vault_stand: RealVaultStand, location: str, token: str) -> bool:
     ledgers, client = documents(vault_stand, location, token, clock)
     try:
         ledgers.read(INSTALLATION)
+        ledgers.names("targets/")
+        ledgers.read("targets/removed")
         for passed in (61, 3000):  # looks up the token's TTL, and then renews the token
             clock.seconds += passed
             client.stay_logged_in()
@@ -194,8 +196,9 @@ FOREIGN: dict[str, Callable[[hvac.Client, str], object]] = {
         f"secret/data/{p}/root", data={"data": {"key": "b"}}
     ),
     "delete the ledger": lambda v, p: v.delete(f"secret/data/{p}/state/targets/billing-api"),
-    "read another target's ledger": lambda v, p: v.read(f"secret/data/{p}/state/targets/other"),
-    "list the ledgers": lambda v, p: v.list(f"secret/metadata/{p}/state/targets"),
+    "write another target's ledger": lambda v, p: v.write_data(
+        f"secret/data/{p}/state/targets/other", data={"data": {"a": "b"}}
+    ),
     "delete the installation": lambda v, p: v.delete(f"secret/data/{p}/state/installation"),
     "read the engine's settings": lambda v, _: v.read("secret/config"),
     "list the engines": lambda v, _: v.sys.list_mounted_secrets_engines(),
@@ -247,6 +250,8 @@ def test_the_read_only_policy_is_minimal_and_cannot_read_values(
         ledgers, client = documents(vault_stand, location, token, ManualClock())
         try:
             ledgers.read(INSTALLATION)
+            ledgers.names("targets/")
+            ledgers.read("targets/removed")
             read_period_usage(ledgers, "2026-12")
         except ServiceError:
             return False
@@ -255,8 +260,10 @@ def test_the_read_only_policy_is_minimal_and_cannot_read_values(
         return succeeded
 
     assert can_inspect(whole)
-    assert [permission for permission, less in without_one(whole) if can_inspect(less)] == []
-    assert set.union(*whole.values()) == {"read"}
+    # The rule for all ledgers covers this one, whose path scripts may still expect in the JSON.
+    redundant = f"read on {location}/state/targets/billing-api".replace("secret/", "secret/data/")
+    assert [name for name, less in without_one(whole) if can_inspect(less)] == [redundant]
+    assert set.union(*whole.values()) == {"list", "read"}
     vault_stand.allow(as_text(whole))
     assert vault_stand.stand.call("rotate", "billing-api").exit_code == 1
     token_client = hvac.Client(
