@@ -28,6 +28,7 @@ from rotator.services.common.selection import (
     resolve_targets,
     validate_target_names,
 )
+from rotator.services.common.unaccounted_keys import warn_about_unaccounted_keys
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
@@ -75,7 +76,7 @@ def run_operations(
         names: the targets' names, or None for all targets. Iterated before and after `prepare`.
         timeout: how long to try each target, or None for the default.
         emergency: as for `open_runtime`. New keys are then delivered after all operations, so
-            `on_outcome` does not see their delivery.
+            `on_outcome` does not see their delivery. Unaccounted keys are named last.
         notify_daemons: whether to record the change for running daemons. An operation that changes
             only ledgers needs this, because a daemon watches only the secrets and the key listing.
         prepare: called once after connecting, before the customers' targets are loaded.
@@ -101,6 +102,7 @@ def run_operations(
         if emergency:
             outcomes = deliver_after_emergency(context, caller, results.outcomes)
             results = replace(results, outcomes=outcomes)
+            warn_about_unaccounted_keys(runtime, context, caller)
         if notify_daemons:
             _notify_daemons(context, caller, results.outcomes)
         return results

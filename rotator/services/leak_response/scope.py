@@ -31,6 +31,7 @@ class LeakScope:
         unreadable_targets: the names of the configured targets if Vault is unavailable.
         audit_path: the audit file, which records the former owners of deleted keys, or None.
         needs_adoption: whether the store is unusable until an operator says who owns the keys.
+        runtime: the connections, or None without a configuration or without the store.
     """
 
     context: Context
@@ -43,6 +44,7 @@ class LeakScope:
     unreadable_targets: tuple[str, ...] = ()
     audit_path: Path | None = None
     needs_adoption: bool = False
+    runtime: Runtime | None = None
 
 
 @contextmanager
@@ -78,6 +80,7 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
             unreadable_targets=() if has_vault else tuple(target.name for target in config.targets),
             audit_path=config.audit.path,
             needs_adoption=needs_adoption,
+            runtime=runtime if has_vault else None,
         )
 
 

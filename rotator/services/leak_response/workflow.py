@@ -18,6 +18,7 @@ from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.common.connection import Caller
 from rotator.services.common.errors import CancelledError
 from rotator.services.common.standalone import StandaloneAccess
+from rotator.services.common.unaccounted_keys import warn_about_unaccounted_keys
 from rotator.services.leak_response.candidates import (
     HexDigits,
     LeakCandidate,
@@ -106,7 +107,12 @@ def respond_to_leak(
         with callbacks.defer_interrupts():
             results, notes = report_known_files(scope, results)
         callbacks.on_files_searched(notes)
-        return await_propagation(scope, results, callbacks)
+        report = await_propagation(scope, results, callbacks)
+        has_stopped = any(isinstance(found, KeyResult) and found.stop.stopped for found in results)
+        if scope.runtime is not None and has_stopped:
+            with suppress(KeyboardInterrupt):  # the report matters more than this search
+                warn_about_unaccounted_keys(scope.runtime, scope.context, caller)
+        return report
 
 
 class _LeakWorkflow:

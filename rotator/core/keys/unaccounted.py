@@ -1,0 +1,91 @@
+"""Keys near a target that rotator does not manage, and their summary.
+
+Each case can be intended, so these keys are only named: they change no plan and no exit code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import StrEnum
+
+from rotator.core.formatting import format_names
+
+_MAX_GROUPS = 5
+_MAX_KEYS_IN_GROUP = 5
+
+
+class UnaccountedCause(StrEnum):
+    """Why rotator does not manage a key."""
+
+    IN_FILE = "in_file"
+    LEDGER_MISSING = "ledger_missing"
+    LEDGER_UNREADABLE = "ledger_unreadable"
+    POLICY_INCOMPLETE = "policy_incomplete"
+
+
+_DESCRIPTIONS = {
+    UnaccountedCause.IN_FILE: (
+        "enabled and in {detail}, a file of {target}, but owned by no target. If the application "
+        "should not use such a key, delete it from the file, and restart the application"
+    ),
+    UnaccountedCause.LEDGER_MISSING: (
+        "enabled and created for {target}, which has no ledger. If the store was restored from a "
+        "backup, add {target} again"
+    ),
+    UnaccountedCause.LEDGER_UNREADABLE: (
+        "enabled and created for {target}, whose ledger cannot be read: {detail}"
+    ),
+    UnaccountedCause.POLICY_INCOMPLETE: (
+        "waiting to be retired, but {target} is no longer in this configuration or its Vault policy"
+    ),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class UnaccountedKeys:
+    """The keys of one target that have the same cause.
+
+    Attributes:
+        detail: the file's path, why the ledger is unreadable, or "".
+        policy_lines: the lines that the Vault policy lacks for the target.
+    """
+
+    cause: UnaccountedCause
+    target: str
+    hashes: tuple[str, ...]
+    detail: str = ""
+    policy_lines: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class UnaccountedReport:
+    """The result of a search for unaccounted keys.
+
+    Attributes:
+        gaps: what could not be searched, and why.
+    """
+
+    groups: tuple[UnaccountedKeys, ...] = ()
+    gaps: tuple[str, ...] = ()
+
+    def summarize(self, *, show_all: bool = False) -> Iterator[str]:
+        """Yield the lines of the summary, which is empty if a complete search found nothing."""
+        shown = self.groups if show_all else self.groups[:_MAX_GROUPS]
+        if shown:
+            yield "Unaccounted keys (if nothing needs one, run `rotator keys disable KEY`):"
+        for group in shown:
+            limit = len(group.hashes) if show_all else _MAX_KEYS_IN_GROUP
+            keys = format_names([key_hash[:12] for key_hash in group.hashes], limit)
+            text = _DESCRIPTIONS[group.cause].format(target=group.target, detail=group.detail)
+            yield f"  {keys}: {text}."
+        if hidden := sum(len(group.hashes) for group in self.groups[len(shown) :]):
+            yield f"  and {hidden} more: see `rotator status --all`"
+        if self.gaps:
+            gaps = format_names(self.gaps, len(self.gaps) if show_all else 1)
+            yield f"The search for unaccounted keys is incomplete: {gaps}"
+
+    def list_policy_lines(self, *, show_all: bool = False) -> list[str]:
+        """Return the missing lines of the Vault policy for the keys that the summary names."""
+        shown = self.groups if show_all else self.groups[:_MAX_GROUPS]
+        return list(dict.fromkeys(line for group in shown for line in group.policy_lines))

@@ -1,0 +1,86 @@
+"""The lines of the Vault policy that a target needs after it has left the configuration.
+
+`vault-policy` prints only what the configuration names. But rotator reads a secret before it
+disables a key that was in it, and records each step in the ledger.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from rotator.core.target import SecretRef, Target
+from rotator.engine.observation.ledgers import observe_ledger
+from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT
+from rotator.errors import RejectedError, RotatorError
+from rotator.wiring import Runtime
+from rotator.wiring.stores import VaultBackend
+
+if TYPE_CHECKING:
+    from rotator.wiring.vault_capabilities import VaultPolicyRule
+
+
+def list_policy_lines(runtime: Runtime, target: Target) -> tuple[str, ...]:
+    """Return the lines with which a target's old keys are retired. The embedded store has none."""
+    if not isinstance(backend := runtime.backend, VaultBackend):
+        return ()
+    return tuple(rule.to_hcl() for rule in _list_rules(backend, target.name, target.secret))
+
+
+def find_missing_policy_lines(
+    runtime: Runtime, name: str, secret: SecretRef | None
+) -> tuple[str, ...]:
+    """Return those of a target's lines that rotator's token lacks. Raises `ServiceError`.
+
+    Args:
+        secret: None if it is unknown, because the ledger cannot be read.
+    """
+    if not isinstance(backend := runtime.backend, VaultBackend):
+        return ()
+    rules = _list_rules(backend, name, secret)
+    state = backend.vault.locate(f"{backend.table.state}/{WRITE_COUNT_DOCUMENT}").data
+    granted = backend.vault.capabilities([state, *(rule.path for rule in rules)])
+    if granted is not None and "update" in granted[state]:
+        return tuple(rule.to_hcl() for rule in rules if _lacks(rule, granted[rule.path]))
+    # A token for monitoring must not be advised to get write access, or to read keys.
+    if _may_observe(runtime, name, secret):
+        return ()
+    return tuple(rule.to_read_only().to_hcl() for rule in rules if rule.needed_for_read_only)
+
+
+def require_policy_lines(runtime: Runtime, target: Target) -> None:
+    """Raise `RotatorError` if the policy has dropped a target that is no longer configured."""
+    if target.is_configured:
+        return
+    if lines := find_missing_policy_lines(runtime, target.name, target.secret):
+        cause = (
+            f"cannot change the keys of {target.name}, because the Vault policy no longer covers "
+            "that target. To disable a key now, find it with `rotator keys`, and run `rotator keys "
+            "disable KEY`. Otherwise add these lines to the policy, and run the command again:"
+        )
+        raise RotatorError("\n".join((cause, *lines)))
+
+
+def _list_rules(
+    backend: VaultBackend, name: str, secret: SecretRef | None
+) -> list[VaultPolicyRule]:
+    # Imported lazily, because the embedded store must not load Vault's client.
+    from rotator.wiring.vault_capabilities import target_rules
+
+    return list(target_rules(backend.table, backend.vault.locate, name, secret))
+
+
+def _lacks(rule: VaultPolicyRule, granted: frozenset[str]) -> bool:
+    """Return whether a capability is missing. Nothing is created for a removed target."""
+    return not granted.issuperset({*rule.capabilities} - {"create"})
+
+
+def _may_observe(runtime: Runtime, name: str, secret: SecretRef | None) -> bool:
+    """Return whether the token may read the secret's metadata or, if it is unknown, the ledger."""
+    try:
+        if secret is None:
+            observe_ledger(runtime.ledgers, name)
+        else:
+            runtime.backend.secrets.metadata(secret.path)
+    except RejectedError:
+        return False
+    return True

@@ -1,0 +1,69 @@
+"""Searches for unaccounted keys, for `status` and for every command that revokes keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
+
+from rotator.core.keys.unaccounted import UnaccountedReport
+from rotator.core.target import Target
+from rotator.engine.context import Context
+from rotator.engine.observation.key_listing import (
+    AccountListing,
+    list_account_keys,
+    list_other_workspaces,
+)
+from rotator.engine.observation.unaccounted_keys import find_unaccounted_keys
+from rotator.errors import ServiceError
+from rotator.services.common.connection import Caller
+from rotator.services.common.policy_lines import find_missing_policy_lines
+from rotator.wiring import Runtime
+
+
+def search_unaccounted_keys(
+    runtime: Runtime, context: Context, targets: Iterable[Target], listing: AccountListing | None
+) -> UnaccountedReport:
+    """Search the targets' files and, if there is a `listing`, all workspaces of the account."""
+    gaps: tuple[str, ...] = ()
+    if listing is not None:
+        try:
+            listing = _add_other_workspaces(context, listing)
+        except ServiceError as error:
+            gaps = (error.summary,)
+    find_lines = partial(find_missing_policy_lines, runtime)
+    report = find_unaccounted_keys(context, targets, listing, find_lines)
+    return replace(report, gaps=(*gaps, *report.gaps))
+
+
+def warn_about_unaccounted_keys(
+    runtime: Runtime, context: Context, caller: Caller, removed: Iterable[Target] = ()
+) -> None:
+    """Name the keys that a revocation has not touched. Call it last, so that it delays nothing.
+
+    Args:
+        removed: targets outside the configuration whose files are searched too.
+    """
+    if caller.should_stop():
+        return
+    try:
+        listing = list_account_keys(context, frozenset())
+    except ServiceError as error:
+        report = UnaccountedReport(gaps=(error.summary,))
+    else:
+        targets = (*runtime.config.targets, *removed)
+        report = search_unaccounted_keys(runtime, context, targets, listing)
+    for line in report.summarize():
+        caller.warn(line)
+    if report.list_policy_lines():
+        caller.warn("`rotator status` prints the lines that the Vault policy lacks")
+
+
+def _add_other_workspaces(context: Context, listing: AccountListing) -> AccountListing:
+    """Return the listing with all workspaces, because a removed target can be alone in its own."""
+    listed = {*listing.workspaces, *(key.workspace_id for key in listing.keys.values())}
+    if not (others := list_other_workspaces(context, listed)):
+        return listing
+    keys = {**listing.keys, **{key.hash: key for key in others}}
+    installation = context.identity.installation
+    return AccountListing.from_keys(listing.started_at, keys, listing.workspaces, installation)
