@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeGuard
 
@@ -29,6 +30,7 @@ from rotator.errors import (
     ServiceError,
     TooLargeError,
     TransientError,
+    UnauthorizedError,
 )
 from rotator.ports import LedgerRecord, SecretMetadata, SecretVersion, WrittenVersion
 from rotator.secret import Secret, SecretFields
@@ -146,7 +148,9 @@ class VaultLedgerStore:
         # A folder is not a valid secret path, so locate a placeholder named "-" inside it.
         mounted = self._vault.locate(f"{self._prefix}/{folder}-")
         policy_path = mounted.metadata.removesuffix("-")
-        capabilities = self._vault.capabilities([policy_path])
+        capabilities = None
+        with suppress(UnauthorizedError):  # a token for monitoring may not even look itself up
+            capabilities = self._vault.capabilities([policy_path])
         if capabilities is not None and not capabilities[policy_path] & {"list", "root"}:
             problem = describe_missing_capability(f"list on {policy_path}")
             raise RejectedError(SERVICE, f"list {self._prefix}/{folder}", *problem, status=403)

@@ -17,13 +17,16 @@ from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.known_files import inspect_as_sources
 from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
 from rotator.engine.observation.peer_ledgers import select_possible_peers
-from rotator.errors import RejectedError, ServiceError
+from rotator.errors import RejectedError, ServiceError, UnauthorizedError
 
 MAX_CUSTOMER_LEDGERS = 200
 """A removed group can have thousands of customers, and each ledger takes a request."""
 
 MAX_LOOKUPS_PER_FILE = 20
 """Without a key listing, each unknown key in a file takes a request."""
+
+_DENIED = (RejectedError, UnauthorizedError)
+"""For a token that may not look itself up, a denied read looks like an invalid token."""
 
 FindPolicyLines = Callable[[str, SecretRef | None], tuple[str, ...]]
 """Takes a target's name and its secret, if known, and returns the lines that the policy lacks."""
@@ -131,7 +134,7 @@ class _Search:
             else:  # The summary of its group covers a configured customer.
                 unowned.difference_update(hashes)
         if unowned:  # An imported key has no marker, and a renamed target's key has a former name.
-            with suppress(RejectedError):  # Policies up to 0.7.0 do not allow the listing.
+            with suppress(*_DENIED):  # Policies up to 0.7.0 do not allow the listing.
                 listed = match_ledger_names(self._context.ledgers, "*")
                 standalone.update(self._index.unconfigured_names(listed))
         customers.sort()
@@ -153,7 +156,7 @@ class _Search:
         ledger = None
         try:
             observed = observe_ledger(self._context.ledgers, name)
-        except RejectedError as error:
+        except _DENIED as error:
             self._read_errors[name] = error.detail
         else:
             ledger = observed.ledger

@@ -6,12 +6,13 @@ disables a key that was in it, and records each step in the ledger.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from rotator.core.target import SecretRef, Target
 from rotator.engine.observation.ledgers import observe_ledger
 from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT
-from rotator.errors import RejectedError, RotatorError
+from rotator.errors import RejectedError, RotatorError, UnauthorizedError
 from rotator.wiring import Runtime
 from rotator.wiring.stores import VaultBackend
 
@@ -38,7 +39,9 @@ def find_missing_policy_lines(
         return ()
     rules = _list_rules(backend, name, secret)
     state = backend.vault.locate(f"{backend.table.state}/{WRITE_COUNT_DOCUMENT}").data
-    granted = backend.vault.capabilities([state, *(rule.path for rule in rules)])
+    granted = None
+    with suppress(UnauthorizedError):  # a token for monitoring may not even look itself up
+        granted = backend.vault.capabilities([state, *(rule.path for rule in rules)])
     if granted is not None and "update" in granted[state]:
         return tuple(rule.to_hcl() for rule in rules if _lacks(rule, granted[rule.path]))
     # A token for monitoring must not be advised to get write access, or to read keys.
@@ -57,7 +60,7 @@ def require_policy_lines(runtime: Runtime, target: Target) -> None:
             "that target. To disable a key now, find it with `rotator keys`, and run `rotator keys "
             "disable KEY`. Otherwise add these lines to the policy, and run the command again:"
         )
-        raise RotatorError("\n".join((cause, *lines)))
+        raise RotatorError(" ".join((cause, *(f"`{line}`" for line in lines))))
 
 
 def _list_rules(
@@ -81,6 +84,6 @@ def _may_observe(runtime: Runtime, name: str, secret: SecretRef | None) -> bool:
             observe_ledger(runtime.ledgers, name)
         else:
             runtime.backend.secrets.metadata(secret.path)
-    except RejectedError:
+    except (RejectedError, UnauthorizedError):
         return False
     return True
