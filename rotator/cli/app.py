@@ -27,7 +27,7 @@ from rotator.cli.config_lookup import (
     find_user_config,
     locate_user_config,
 )
-from rotator.cli.output import reserve_stdout_for_audit, warn, warn_lines
+from rotator.cli.output import print_failure, print_failure_lines, reserve_stdout_for_audit, warn
 from rotator.errors import (
     AuditUnavailableError,
     ConfigurationError,
@@ -108,6 +108,13 @@ _ADVICE_BY_UNKNOWN_COMMAND = {
     "list": (
         "run `rotator status` to list the targets, `rotator keys` to list all keys of the "
         "account, or `rotator customer list` to list the customers"
+    ),
+    "rename": (
+        "to rename a target, change its name in the configuration: see `rotator docs operations`"
+    ),
+    "set": (
+        "run `rotator add --name NAME` with --every or --limit to change a target, or "
+        "`rotator customer set` to change a customer"
     ),
     "backup": "did you mean `rotator store backup`?",
     "restore": (
@@ -336,7 +343,7 @@ class _CommandLineError(click.ClickException):
 
     def show(self, file: IO[Any] | None = None) -> None:
         del file
-        warn_lines(self.message)
+        print_failure_lines(self.message)
 
 
 @contextmanager
@@ -382,16 +389,18 @@ def report_error(error: RotatorError) -> int:
     """Print an error with the next step to take, and return the exit code for it."""
     if isinstance(error, ConfigurationError):
         for problem in error.problems:
-            warn(problem)
+            print_failure(problem)
         return exit_codes.USAGE
     if isinstance(error, InvariantViolationError):
-        warn(f"internal error, please report this bug; nothing was changed: {error}")
+        print_failure(f"internal error, please report this bug; nothing was changed: {error}")
         return exit_codes.FAILURE
     if isinstance(error, AuditUnavailableError):
-        warn(f"cannot write the audit trail, so nothing was changed: {error} (run `rotator check`)")
+        print_failure(
+            f"cannot write the audit trail, so nothing was changed: {error} (run `rotator check`)"
+        )
         return exit_codes.FAILURE
     if isinstance(error, OperatorActionRequiredError):
-        warn(f"nothing was changed: {error}")
+        print_failure(f"nothing was changed: {error}")
         return exit_codes.ATTENTION
     message, code = str(error), exit_codes.FAILURE
     if isinstance(error, UnauthorizedError):
@@ -399,7 +408,7 @@ def report_error(error: RotatorError) -> int:
         code = exit_codes.ATTENTION if error.service == "openrouter" else code
     elif isinstance(error, TransientError) and not error.advice:
         message += "; try again later"
-    warn(message)
+    print_failure(message)
     return code
 
 
@@ -471,7 +480,7 @@ def _handle_stdout_errors() -> Iterator[None]:
         if not isinstance(error, BrokenPipeError):
             if error.errno not in _WRITE_FAILURE_ERRNOS or error.filename is not None:
                 raise
-            warn(f"cannot write the output: {error.strerror}")
+            print_failure(f"cannot write the output: {error.strerror}")
         # Python flushes standard output again at exit, which would print a second error.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         sys.exit(exit_codes.NO_READER if isinstance(error, BrokenPipeError) else exit_codes.FAILURE)

@@ -22,6 +22,10 @@ from rotator.cli.progress import progress_bar
 from rotator.cli.wrapping import wrap_line
 from rotator.redaction import escape_control_characters, mask_keys
 
+WARNING_COLOR = "yellow"
+FAILURE_COLOR = "red"
+
+_WIDE_TERMINAL_COLUMNS = 120
 _ANSWER_WIDTH = len(" [y/N]: yes")
 
 _FORMULA_START = re.compile(r'(?:^|(?<=;))(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
@@ -51,23 +55,36 @@ def reserve_stdout_for_audit(reserved: bool) -> None:  # noqa: FBT001 - a setter
     _EchoDestination.use_stderr = reserved
 
 
-def echo(text: str = "", *, indent: int = 2, wrap: bool = True) -> None:
+def echo(text: str = "", *, indent: int = 2, wrap: bool = True, color: str | None = None) -> None:
     """Print a line of human-readable output. On a terminal, a long line wraps between words.
 
     Args:
         indent: the indentation of continuation lines.
         wrap: False for text that is copied or parsed, such as a command or a policy.
+        color: `WARNING_COLOR` or `FAILURE_COLOR`, for a line that reports a problem.
     """
-    _print_line(escape_controls(text), indent if wrap else None, err=_EchoDestination.use_stderr)
+    _print_line(
+        escape_controls(text),
+        indent if wrap else None,
+        err=_EchoDestination.use_stderr,
+        color=color,
+    )
 
 
-def _print_line(line: str, indent: int | None, *, err: bool) -> None:
+def _print_line(line: str, indent: int | None, *, err: bool, color: str | None = None) -> None:
     """Print an escaped line without keys. On a terminal, wrap it unless `indent` is None."""
     line = mask_keys(line)
-    if indent is not None and (sys.stderr if err else sys.stdout).isatty():
-        line = wrap_line(line, terminal_width(), indent)
+    if (sys.stderr if err else sys.stdout).isatty():
+        if indent is not None:
+            line = wrap_line(line, terminal_width(), indent)
+        if color is not None and _allows_styles():
+            line = click.style(line, fg=color)
     with progress_bar.hidden():
         click.echo(line, err=err)
+
+
+def _allows_styles() -> bool:
+    return not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
 def wrap_prompt(question: str) -> str:
@@ -86,15 +103,25 @@ def short_hash(key_hash: str | None) -> str:
     return key_hash[:12] if key_hash is not None else "(no key)"
 
 
+def print_notice(text: str, *, color: str | None = None) -> None:
+    """Print a line on standard error, with the prefix ``rotator:``."""
+    _print_line(f"rotator: {escape_controls(text)}", 2, err=True, color=color)
+
+
 def warn(text: str) -> None:
-    """Print a warning or an error on standard error, with the prefix ``rotator:``."""
-    _print_line(f"rotator: {escape_controls(text)}", 2, err=True)
+    """Print a warning like `print_notice`."""
+    print_notice(text, color=WARNING_COLOR)
 
 
-def warn_lines(text: str) -> None:
-    """Print an error of several lines like `warn`. Only the first line has the prefix."""
+def print_failure(text: str) -> None:
+    """Print why an operation failed or was refused, like `print_notice`."""
+    print_notice(text, color=FAILURE_COLOR)
+
+
+def print_failure_lines(text: str) -> None:
+    """Print a failure of several lines. Only the first line has the prefix and the color."""
     first, *others = text.split("\n")
-    warn(first)
+    print_failure(first)
     for line in others:
         _print_line(escape_controls(line), 2, err=True)
 
@@ -153,6 +180,7 @@ def print_table(
     flexible_column: int = 1,
     right_aligned: Collection[int] = (),
     detail_columns: Sequence[str] = (),
+    shortened_columns: Sequence[str] = (),
     styles: Mapping[str, str] | None = None,
 ) -> None:
     """Print a table with aligned columns.
@@ -165,6 +193,8 @@ def print_table(
         flexible_column: the index of the column that may be truncated.
         right_aligned: the indexes of the columns to align right.
         detail_columns: the titles of the columns that move below their row if space is short.
+        shortened_columns: the titles of the columns that are shortened instead on a wide terminal,
+            so that each row needs one line.
         styles: the color of a row's first cell, by that cell's text.
     """
     table = [list(header), *([escape_controls(cell) for cell in row] for row in rows)]
@@ -177,8 +207,12 @@ def print_table(
             )
             click.echo("  ".join(cells).rstrip())
         return
-    from rotator.cli.table_layout import fit_table  # imported lazily, to keep `--help` fast
+    # Imported lazily, to keep `--help` fast.
+    from rotator.cli.table_layout import fit_table, shorten_columns
 
+    if terminal_width() >= _WIDE_TERMINAL_COLUMNS:
+        indexes = [header.index(title) for title in shortened_columns if title in header]
+        table = shorten_columns(table, terminal_width() - 1, indexes)
     header_lines, *row_lines = fit_table(
         table,
         terminal_width() - 1,
@@ -186,7 +220,7 @@ def print_table(
         right_aligned=right_aligned,
         detail_columns=[header.index(title) for title in detail_columns if title in header],
     )
-    use_styles = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+    use_styles = _allows_styles()
     for line in header_lines:
         click.echo(click.style(line, bold=True), color=use_styles)
     for (first_cell, *_), lines in zip(table[1:], row_lines, strict=True):

@@ -22,6 +22,7 @@ _GAP = "  "
 _CONTINUATION_INDENT = "    "
 _COMFORTABLE_NAME_WIDTH = 32
 _MIN_NAME_WIDTH = 16
+_MIN_SHORTENED_WIDTH = 10
 _EMPTY_CELLS = ("", "-")
 
 
@@ -90,6 +91,25 @@ def fit_table(
     moved = sorted(set(detail_columns) - widths.keys())
     rows = ([*column_lines(row), *_labeled_lines(header, row, moved, width)] for row in table[1:])
     return [column_lines(header), *rows]
+
+
+def shorten_columns(
+    table: Sequence[Sequence[str]], width: int, indexes: Sequence[int]
+) -> list[list[str]]:
+    """Return the table with some columns narrowed, in that order, until each row fits one line."""
+    widths = [max(map(cell_len, column)) for column in zip(*table, strict=True)]
+    for min_width in (_COMFORTABLE_NAME_WIDTH, _MIN_NAME_WIDTH, _MIN_SHORTENED_WIDTH):
+        for index in indexes:
+            excess = sum(widths) + len(_GAP) * (len(widths) - 1) - width
+            widths[index] = min(widths[index], max(min_width, widths[index] - excess))
+    return [list(map(_shorten, row, widths)) for row in table]
+
+
+def _shorten(text: str, width: int) -> str:
+    """Return `text` cut in the middle to fit `width`, because similar names differ at their ends."""
+    if cell_len(text) <= width:
+        return text
+    return _truncate(text, width - width // 2) + set_cell_size(text[::-1], width // 2)[::-1]
 
 
 def _labeled_lines(

@@ -10,7 +10,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
@@ -29,7 +29,7 @@ from rotator.core.keys.installation import Installation, InstallationConfig, cre
 from rotator.core.ledger.model import AuditHead
 from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
 from rotator.core.target import HookEvent, Target
-from rotator.engine.context import Context
+from rotator.engine.context import Context, WaitDisplay
 from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.fleet import Fleet
 from rotator.engine.installation import (
@@ -165,6 +165,7 @@ class Runtime:
     files: LocalApplicationFiles = field(
         default_factory=lambda: LocalApplicationFiles(_replace_atomically)
     )
+    show_wait: WaitDisplay = field(default=nullcontext, kw_only=True)
 
     @property
     def vault(self) -> VaultClient | None:
@@ -295,6 +296,7 @@ class Runtime:
             check_write=self.backend.check_write,
             fleet=self.fleet,
             wait_budget=self.wait_budget,
+            show_wait=self.show_wait,
         )
         if Needs.ALL_TARGETS not in self.needs:
             context = replace(context, key_search=self.backend.key_search)

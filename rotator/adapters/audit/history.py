@@ -83,7 +83,8 @@ _COMMAND_DESCRIPTIONS = {
     "hold": "put it on hold",
     "release": "released it",
     "retire": "retired old keys",
-    "adopt": "asked to adopt its key",
+    "adopt": "asked rotator to manage its existing key",
+    "add": "set it up with `rotator add`",
     "remove": "asked to remove it",
     "deliver": "asked to deliver its key again",
     "member": "changed its settings",
@@ -192,7 +193,8 @@ class _OperationSummary:
                 self.kind = _KIND_BY_STEP[step]
                 self.at = at
                 if record["event"] == KeyLimitSet.name:
-                    self.sentence = f"limit changed to {_format_event_limit(record)}"
+                    key = _get_text_field(record, "key_hash")[:12]
+                    self.sentence = f"limit of {key} changed to {_format_event_limit(record)}"
                 elif self.kind is HistoryEntryKind.WITHDRAWN:
                     self.sentence = "the key was removed from the secret"
             if step in _KIND_BY_STEP:

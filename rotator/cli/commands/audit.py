@@ -12,7 +12,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import echo, escape_controls, print_json, warn
+from rotator.cli.output import echo, escape_controls, print_failure, print_json, warn
 from rotator.core.formatting import format_names, pluralize
 from rotator.services.audit.verification import (
     AuditVerificationRequest,
@@ -106,11 +106,13 @@ def verify(
             config if ledgers else None, request, terminal_caller(), _track_progress
         )
     except UnreadableTrailError as error:
-        warn(str(error))
+        print_failure(str(error))
         return exit_codes.USAGE
     report = result.report
     if not report.lines and not report.problems:
-        warn(f"the input {'has no events' if recording else 'is empty'}, so nothing was verified")
+        print_failure(
+            f"the input {'has no events' if recording else 'is empty'}, so nothing was verified"
+        )
     if as_json:
         print_json(result.to_json())
     else:

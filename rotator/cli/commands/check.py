@@ -11,7 +11,7 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.json_output import attributes_to_json
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
-from rotator.cli.output import echo, print_json, warn
+from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, print_failure, print_json
 from rotator.core.formatting import pluralize
 from rotator.services.health_check.result import CheckResult
 from rotator.services.health_check.workflow import HealthCheckRequest, check_health
@@ -64,7 +64,7 @@ def check(
     failed = [result for result in results if not result.ok]
     warnings = sum(result.warning for result in results)
     if strict and warnings and not failed:
-        warn(f"check failed because of --strict: {pluralize(warnings, 'warning')}")
+        print_failure(f"check failed because of --strict: {pluralize(warnings, 'warning')}")
         return exit_codes.FAILURE
     if not failed:
         return exit_codes.DONE
@@ -83,6 +83,7 @@ def _result_to_json(result: CheckResult) -> dict[str, Any]:
 def _print_result(result: CheckResult) -> None:
     """Print one check's status and detail, and its hint on a second line."""
     mark = "FAIL" if not result.ok else "warn" if result.warning else "ok"
-    echo(f"{mark:4}  {result.name}: {result.detail}", indent=6)
+    color = {"FAIL": FAILURE_COLOR, "warn": WARNING_COLOR}.get(mark)
+    echo(f"{mark:4}  {result.name}: {result.detail}", indent=6, color=color)
     if result.hint:
         echo(f"      -> {result.hint}", indent=9)

@@ -6,7 +6,13 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.common.markdown import render_markdown
-from rotator.cli.output import echo, is_terminal, print_terminal_hint, terminal_width, warn
+from rotator.cli.output import (
+    echo,
+    is_terminal,
+    print_failure,
+    print_terminal_hint,
+    terminal_width,
+)
 from rotator.core.formatting import format_suggestion
 from rotator.services.manual import PAGE_ALIASES, SECTION_ALIASES, load_pages, search_manual
 
@@ -106,7 +112,7 @@ def _print_search_results(query: str) -> int:
     """
     sections = search_manual(query)
     if not sections:
-        warn(f"no section of the manual matches {query!r}; try fewer or shorter words")
+        print_failure(f"no section of the manual matches {query!r}; try fewer or shorter words")
         return exit_codes.FAILURE
     shown = sections[:_MAX_SEARCH_RESULTS] if is_terminal() else sections
     for section in shown:

@@ -9,7 +9,7 @@ import click
 
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import pass_session
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, print_notice, warn
 from rotator.services.generate.files import (
     GeneratedFile,
     read_examples,
@@ -142,7 +142,7 @@ def service_config(
     if exposure:
         warn(exposure)
     for step in adapted.next_steps:
-        warn(step)
+        print_notice(step)
 
 
 @generate.command()

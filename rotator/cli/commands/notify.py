@@ -11,7 +11,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.preview import print_rows, require_confirmation
 from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
-from rotator.cli.output import echo, print_table, warn
+from rotator.cli.output import echo, print_failure, print_table, warn
 from rotator.config.parsers import strip_quotes
 from rotator.config.secrets import MAX_SECRET_BYTES
 from rotator.core.formatting import pluralize
@@ -175,7 +175,7 @@ def test(session: CliSession) -> int:
     """
     result = send_test_notification(session.load_config(), terminal_caller())
     if result.failures:
-        warn(f"{result.failures}; the other destinations received the notification")
+        print_failure(f"{result.failures}; the other destinations received the notification")
         return exit_codes.FAILURE
     echo(f"sent to {pluralize(result.destinations, 'destination')}")
     return exit_codes.DONE

@@ -10,8 +10,8 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option, parse_duration_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
+from rotator.cli.common.state_styles import STATE_STYLES
 from rotator.cli.common.status_format import (
-    STATE_STYLES,
     all_option,
     plan_report_to_json,
     print_global_warnings,
@@ -28,6 +28,7 @@ from rotator.core.formatting import format_limit, format_local_time, format_time
 from rotator.core.model.actions import RotateKey
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import RetirementStage
+from rotator.core.scheduling.durations import format_duration
 from rotator.services.status.query import StatusRequest, query_status
 from rotator.services.status.report import StatusRow
 from rotator.services.status.rotation_forecast import (
@@ -156,7 +157,10 @@ def describe_next_step(row: StatusRow) -> str:
         until_then = "; keep the key until then" if row.is_new else ""
         due_time = format_local_time(status.next_due, status.target.policy.timezone)
         early = ", early to spread rotations" if status.is_due_early else ""
-        return f"rotate at {due_time} ({status.due_why}){early}{until_then}"
+        why = str(status.due_why)
+        if status.due_why is Reason.EVERY and (every := status.target.policy.every):
+            why += f" {format_duration(every)}"
+        return f"rotate at {due_time} ({why}){early}{until_then}"
     if target_plan.wake_at is None:
         blocker = next((finding for finding in target_plan.findings if finding.attention), None)
         reason = next((finding.reason for finding in target_plan.findings), target_plan.reason)

@@ -16,7 +16,7 @@ from rotator.cli.common.session import (
     pass_session,
     resolve_name,
 )
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, print_failure
 from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.formatting import format_names, pluralize
@@ -84,7 +84,7 @@ def _release_group(config: Config, group: Group, timeout: timedelta | None) -> i
     elif not result.failures:
         echo(f"no customer of {name} was waiting for approval or a retry")
     for outcome in result.failures:
-        warn(f"{outcome.name}: {outcome.detail}")
+        print_failure(f"{outcome.name}: {outcome.detail}")
     return outcomes_exit_code(
         result.failures, management_key_rejected=result.management_key_rejected
     )

@@ -19,6 +19,7 @@ from rotator.cli.common.options import json_option, timeout_option
 from rotator.cli.common.outcome_output import (
     format_replacement,
     print_deliveries,
+    print_detail,
     print_next_steps,
     results_exit_code,
     served_key_json_fields,
@@ -35,7 +36,6 @@ from rotator.cli.common.session import (
     terminal_caller,
 )
 from rotator.cli.common.status_format import plan_report_to_json, print_global_warnings
-from rotator.cli.common.target_format import shorten_hook_failure
 from rotator.cli.output import echo, escape_controls, print_json, short_hash, warn
 from rotator.config import Config
 from rotator.core.formatting import format_limit, pluralize
@@ -254,7 +254,7 @@ def _print_outcome(config: Config, printed_details: dict[str, str], outcome: Out
         if not has_files and (file := locate_target_file(config, outcome.name)) is not None:
             echo(f"  the new key is in {file}", wrap=False)
     if outcome.detail:
-        warn(f"{outcome.name}: {shorten_hook_failure(outcome.detail)}")
+        print_detail(outcome)
 
 
 def _print_deliveries(outcomes: Iterable[Outcome], printed_details: Mapping[str, str]) -> None:

@@ -12,8 +12,9 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
+from rotator.cli.common.state_styles import STATE_STYLES
 from rotator.cli.common.target_format import failure_to_json, target_to_json
-from rotator.cli.output import echo, print_json, short_hash, warn
+from rotator.cli.output import echo, print_failure, print_json, short_hash, warn
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import TargetState
@@ -105,7 +106,7 @@ def _run_once(session: CliSession, *, force: bool, as_json: bool) -> int:
             report_configuration_error(valid_part, terminal_caller(), error)
         raise
     if isinstance(result, RunNotStarted):  # cron's email may contain only this line
-        warn(f"{result.error}; nothing was changed, and applications keep their keys")
+        print_failure(f"{result.error}; nothing was changed, and applications keep their keys")
         return exit_codes.FAILURE
     if as_json:
         print_json(_result_to_json(result))
@@ -159,11 +160,11 @@ def _print_result(result: SingleRunResult, *, force: bool) -> None:
             idle += 1
             continue
         for line in _format_target(target):
-            echo(line)
+            echo(line, color=STATE_STYLES.get(target.status.state))
     idle_count = f"; nothing to do for {idle}" if idle else ""
     echo(f"{pluralize(len(result.targets), 'target')}{idle_count}")
     if result.listing_error is not None:
-        warn(f"failed to list the account's keys: {result.listing_error}")
+        print_failure(f"failed to list the account's keys: {result.listing_error}")
     for target in result.unconfigured_targets:
         blocked = "an old key stays enabled" if target.status.blocked_findings else ""
         summary = ", ".join(filter(None, (summarize_actions(target.actions), blocked)))

@@ -26,7 +26,7 @@ from rotator.cli.common.standalone import (
     read_standalone_access,
     should_use_configuration,
 )
-from rotator.cli.output import echo, print_json, warn
+from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, print_json, print_notice, warn
 from rotator.config import Config
 from rotator.core.formatting import format_exact_money, format_timestamp, pluralize
 from rotator.core.selftest import (
@@ -185,24 +185,26 @@ def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
     """Print what the self-test will create, change and spend, before it asks for confirmation."""
     workspace, options = request.workspace_id, request.options
     location = f"workspace {workspace}" if workspace else "the default workspace"
-    warn(
+    print_notice(
         f"the self-test will create a few keys named {preview.key_name_prefix}-* in {location} at "
         f"{preview.base_url}. Each has a limit of at most {format_exact_money(preview.max_key_limit)} and expires in "
         "an hour, and some get the same creator as one of your keys."
     )
-    warn(
+    print_notice(
         f"it changes and deletes only these keys, in at most {preview.max_writes} writes, "
         "and takes about a minute."
     )
     if options.free_model:
-        warn(f"it will call {options.free_model} up to 10 times, which adds up to 10 minutes.")
+        print_notice(
+            f"it will call {options.free_model} up to 10 times, which adds up to 10 minutes."
+        )
     if options.paid_model:
-        warn(
+        print_notice(
             f"it will call {options.paid_model} once with a key whose limit is $0. "
             "If OpenRouter does not block the call, you pay for a one-token completion."
         )
     else:
-        warn("it spends nothing.")
+        print_notice("it spends nothing.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,7 +219,11 @@ class _SelftestPrinter:
             return
         failed = result.verdict is SelftestVerdict.FAIL
         verdict = result.verdict.upper() if failed else result.verdict
-        echo(f"{verdict:<8} {result.check:<{_CHECK_ID_WIDTH}}  {result.detail}", indent=_INDENT)
+        echo(
+            f"{verdict:<8} {result.check:<{_CHECK_ID_WIDTH}}  {result.detail}",
+            indent=_INDENT,
+            color=FAILURE_COLOR if failed else None,
+        )
         if failed:
             echo(" " * _INDENT + result.check.impact, indent=_INDENT)
 
@@ -242,14 +248,17 @@ def _print_summary(report: SelftestReport) -> None:
     echo(f"{passed} passed, {failed} failed, {skipped} skipped; {keys}.")
     if not report.complete:
         cause = "was interrupted" if report.interrupted else "had errors"
-        echo(f"The test {cause} and is incomplete: run it again.")
+        echo(f"The test {cause} and is incomplete: run it again.", color=WARNING_COLOR)
     if failed:
         echo("Please report the failure, with the output of `rotator selftest --json`.")
     skipped_checks = {
         result.check for result in report.results if result.verdict is SelftestVerdict.SKIPPED
     }
     if SelftestCheck.LAST_USED_AT in skipped_checks:
-        echo("The most important assumption, last_used_at, was not checked: see --free-model.")
+        echo(
+            "The most important assumption, last_used_at, was not checked: see --free-model.",
+            color=WARNING_COLOR,
+        )
     echo("Not tried, because they would change guardrails, policies or allowlists:")
     for route in UNTRIED_WRITE_ROUTES:
         echo(f"  {route}")

@@ -9,7 +9,7 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, print_failure, warn
 from rotator.secret import Secret
 from rotator.services.common.errors import CancelledError
 from rotator.services.schedule.install import InstallPlan, VerificationError, install_schedule
@@ -78,8 +78,8 @@ def install(session: CliSession, ping: str | None, *, yes: bool) -> int:
         return exit_codes.FAILURE
     except VerificationError as error:
         for problem in error.problems:
-            warn(f"in a scheduled run: {problem}")
-        warn("the verification failed, so no schedule was installed or changed")
+            print_failure(f"in a scheduled run: {problem}")
+        print_failure("the verification failed, so no schedule was installed or changed")
         return exit_codes.FAILURE
     if result.key_file is not None:
         echo(f"Saved the management key in {result.key_file}.")

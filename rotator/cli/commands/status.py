@@ -10,8 +10,8 @@ import click
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
+from rotator.cli.common.state_styles import STATE_STYLES
 from rotator.cli.common.status_format import (
-    STATE_STYLES,
     all_option,
     print_global_warnings,
     print_groups,

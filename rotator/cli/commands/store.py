@@ -18,7 +18,14 @@ from rotator.cli.common.session import (
     pass_session,
     terminal_caller,
 )
-from rotator.cli.output import echo, escape_controls, is_terminal, reserve_stdout_for_audit, warn
+from rotator.cli.output import (
+    echo,
+    escape_controls,
+    is_terminal,
+    print_failure,
+    reserve_stdout_for_audit,
+    warn,
+)
 from rotator.config import Config, load
 from rotator.core.formatting import format_names, pluralize
 from rotator.services.common.errors import CancelledError
@@ -79,7 +86,9 @@ def backup(session: CliSession, file: str, *, force: bool) -> int:
             else:
                 result = back_up_to_file(config, table, Path(file), confirm)
     except CancelledError:
-        warn(f"{file} exists, so no backup was written: choose another name, or add --force")
+        print_failure(
+            f"{file} exists, so no backup was written: choose another name, or add --force"
+        )
         return exit_codes.FAILURE
     echo(
         f"Wrote a verified backup to {'standard output' if file == '-' else file} "

@@ -8,7 +8,14 @@ from typing import Any
 from rotator.cli import exit_codes
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.target_format import shorten_hook_failure
-from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
+from rotator.cli.output import (
+    echo,
+    print_failure,
+    print_json,
+    print_terminal_hint,
+    short_hash,
+    warn,
+)
 from rotator.core.formatting import format_names, format_utc_day
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.target import parse_customer_ref
@@ -31,7 +38,7 @@ def print_single_outcome(
         print_json(outcome_to_json(outcome, **json_fields))
         warn_about_files([outcome])
     elif not outcome.is_success:
-        warn(f"{outcome.name}: {outcome.detail}")
+        print_failure(f"{outcome.name}: {outcome.detail}")
     else:
         for line in success_lines:
             echo(line)
@@ -63,13 +70,19 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
                 without_hooks.append(outcome.name)
                 is_in_file |= delivery.is_in_file
         if with_details and outcome.detail:
-            warn(f"{outcome.name}: {shorten_hook_failure(outcome.detail)}")
+            print_detail(outcome)
     names = format_names(without_hooks) if without_hooks else ""
     advice = "restart each application that reads its key only at startup"
     if is_in_file:
         warn(f"no hook runs for {names}: {advice}")
     elif names:  # Applications usually poll Vault, and scripts expect a silent standard error.
         print_terminal_hint(f"No hook runs for {names}: {advice}.")
+
+
+def print_detail(outcome: Outcome) -> None:
+    """Print an outcome's detail as a failure, or as a warning if the operation succeeded."""
+    report = warn if outcome.is_success and not outcome.has_failed_delivery else print_failure
+    report(f"{outcome.name}: {shorten_hook_failure(outcome.detail)}")
 
 
 def format_hook_success(delivery: DeliveryReport) -> str:
@@ -106,10 +119,9 @@ def print_next_steps(outcomes: Iterable[Outcome]) -> None:
             f"applications have time to switch. To undo this, run {rollback_command}."
         )
     elif served:
-        old_keys_disabled = any(outcome.keys for outcome in served)
         impact = ""
-        if old_keys_disabled:
-            impact = f" Applications' requests are rejected until they read {pronoun}."
+        if any(outcome.keys for outcome in served):
+            impact = " Requests that still use a disabled key are rejected."
         print_terminal_hint(f"The {key_is} now served.{impact}")
     elif day:
         print_terminal_hint(

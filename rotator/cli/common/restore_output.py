@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from rotator.cli import exit_codes
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, print_failure, warn
 from rotator.config import Config
 from rotator.core.formatting import format_names, format_utc_day, pluralize
 from rotator.core.reasons import ATTENTION_STATES, FAILURE_STATES
@@ -49,7 +49,7 @@ def print_restore_result(config: Config, result: RestoreResult) -> int:
     for line in decisions:
         echo(line, indent=0)
     if result.run is None:
-        warn(f"the store is restored, but its keys are not up to date yet: {result.error}")
+        print_failure(f"the store is restored, but its keys are not up to date yet: {result.error}")
         warn("the next run finishes the restore: run `rotator run --once`")
         return exit_codes.FAILURE
     code = _print_problems(result, result.run)
@@ -174,9 +174,9 @@ def _print_problems(result: RestoreResult, run: SingleRunResult) -> int:
         detail = target.failure_message or " ".join(findings) or details.get(target.name)
         has_failed = has_failed or target.failure is not None
         if target.name in unrotated:
-            warn(f"{target.name} has no new key yet: {detail or status.state}")
+            print_failure(f"{target.name} has no new key yet: {detail or status.state}")
         elif target.failure is not None or status.state in ATTENTION_STATES | FAILURE_STATES:
-            warn(f"{target.name}: {detail or status.state}")
+            print_failure(f"{target.name}: {detail or status.state}")
     for warning in (*run.warnings, *filter(None, [run.listing_error])):
         warn(warning)
     if has_failed:

@@ -16,7 +16,7 @@ from click.shell_completion import CompletionItem
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, resolve_config_path
 from rotator.cli.common.daemon_stdout import open_daemon_stdout
-from rotator.cli.output import reserve_stdout_for_audit, warn, wrap_prompt
+from rotator.cli.output import print_notice, reserve_stdout_for_audit, warn, wrap_prompt
 from rotator.cli.progress import progress_bar
 from rotator.config import Config, load
 from rotator.errors import AuditUnavailableError, ConfigurationError
@@ -140,6 +140,7 @@ def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
         on_audit_fallback,
         progress_bar.update,
         has_terminal=os.isatty(0),
+        show_wait=progress_bar.show_wait,
     )
 
 
@@ -202,7 +203,7 @@ def confirm_or_abort(question: str, *, yes: bool) -> None:
 
 def print_installation(config: Config) -> None:
     """Print which instance and store a command is about to act on, before a major change."""
-    warn(f"acting on instance {config.instance}, with {config.backend.describe()}")
+    print_notice(f"acting on instance {config.instance}, with {config.backend.describe()}")
 
 
 def complete_target(

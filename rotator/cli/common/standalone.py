@@ -19,7 +19,7 @@ from rotator.cli.config_lookup import (
     explain_ignored_configs,
     set_user_config,
 )
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, print_failure, warn
 from rotator.config import SecretResolver, SecretSource
 from rotator.config.parsers import parse_secure_url
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
@@ -113,7 +113,7 @@ def exit_on_service_error() -> Iterator[None]:
             if error.advice
             else f"; use a management key that has this permission: {MANAGEMENT_KEYS_URL}"
         )
-        warn(f"{error}{advice}")
+        print_failure(f"{error}{advice}")
         click.get_current_context().exit(exit_codes.ATTENTION)
     except ServiceError as error:
         click.get_current_context().exit(report_error(error))

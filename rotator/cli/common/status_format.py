@@ -12,10 +12,10 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import report_error
 from rotator.cli.common.target_format import format_failure, list_notes, plan_to_json
-from rotator.cli.output import echo, is_terminal
+from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, is_terminal
 from rotator.config import Config
 from rotator.core.formatting import format_names, format_time_until, pluralize
-from rotator.core.reasons import SEVERITY_BY_STATE, Severity, TargetState
+from rotator.core.reasons import TargetState
 from rotator.core.target import AccessState, CustomerRef
 from rotator.errors import UnauthorizedError
 from rotator.services.customers.group_summary import SUMMARY_OMISSIONS, GroupSummary
@@ -23,12 +23,6 @@ from rotator.services.status.report import StatusReport, StatusRow
 
 _MAX_OK_ROWS = 20
 _MAX_NOTES = 20
-_SEVERITY_COLORS = {Severity.ERROR: "red", Severity.WARNING: "yellow"}
-STATE_STYLES = {
-    str(state): _SEVERITY_COLORS[severity]
-    for state, severity in SEVERITY_BY_STATE.items()
-    if severity in _SEVERITY_COLORS
-}
 
 
 all_option = click.option(
@@ -58,21 +52,31 @@ def status_exit_code(status: StatusReport) -> int:
 def print_global_warnings(report: StatusReport) -> None:
     """Print problems that affect all targets, or that make the rest of the output unreliable."""
     if report.question is not None:
-        echo(f"No key will be changed until you resolve this: {report.question}.")
+        echo(
+            f"No key will be changed until you resolve this: {report.question}.",
+            color=FAILURE_COLOR,
+        )
     if (
         isinstance(report.openrouter_error, UnauthorizedError)
         and report.openrouter_error.status is not None
     ):
-        echo("OpenRouter rejects the management key. No key can be changed until this is fixed.")
+        echo(
+            "OpenRouter rejects the management key. No key can be changed until this is fixed.",
+            color=FAILURE_COLOR,
+        )
         echo(str(report.openrouter_error))
     elif report.openrouter_error is not None:
-        echo(f"Failed to check with OpenRouter which keys work: {report.openrouter_error}")
+        echo(
+            f"Failed to check with OpenRouter which keys work: {report.openrouter_error}",
+            color=FAILURE_COLOR,
+        )
     if report.credit is not None and (credit_alert := report.credit.build_alerts().get("ended")):
-        echo(f"{credit_alert}.")
+        echo(f"{credit_alert}.", color=FAILURE_COLOR)
     throttled_until = report.throttled_until()
     if throttled_until is not None:
         echo(
-            f"OpenRouter is rate limiting rotator (HTTP 429). Changes resume {format_time_until(throttled_until, report.now)}."
+            f"OpenRouter is rate limiting rotator (HTTP 429). Changes resume {format_time_until(throttled_until, report.now)}.",
+            color=WARNING_COLOR,
         )
     notes = [
         str(warning)
@@ -86,7 +90,7 @@ def print_global_warnings(report: StatusReport) -> None:
     ]
     notes += [f"{name} {anomaly}" for name, anomaly in report.spend_anomalies.items()]
     for note in notes:
-        echo(f"{note}.")
+        echo(f"{note}.", color=WARNING_COLOR)
     is_blocked = (
         report.question or report.openrouter_error is not None or report.is_credit_exhausted()
     )
@@ -97,7 +101,9 @@ def print_global_warnings(report: StatusReport) -> None:
 def print_last_run(config: Config, report: StatusReport) -> None:
     """Print the instance, its store's address, and when rotator last ran there."""
     if report.last_run is not None:
-        echo(f"{config.instance} at {config.backend.location}: {report.last_run[1]}")
+        echo(
+            f"{'Instance ' if is_terminal() else ''}{config.instance} at {config.backend.location}: {report.last_run[1]}"
+        )
 
 
 def report_row_errors(rows: Iterable[StatusRow]) -> None:

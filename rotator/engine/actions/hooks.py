@@ -50,6 +50,8 @@ def run_hook(
         "version": str(version or ""),
     }
     intent = attempt.build_intent(HookRun, str(hook.on), key_hash=key_hash, on=str(hook.on))
+    is_restart = hook.application and hook.on is HookEvent.PUBLISHED and not hook.is_push
+    awaited = f"restart command in {hook.application}" if is_restart else hook.name
     command_error: CommandFailedError | None = None
 
     def run() -> str:
@@ -62,7 +64,7 @@ def run_hook(
             raise TransientError(error.service, error.operation, error.cause) from None
 
     try:
-        remark = run_audited(context, intent, run)
+        remark = run_audited(context, intent, run, awaited=f"the {awaited}")
     except ServiceError as error:
         problem = command_error or error
         cause = Problem(problem.detail, problem.advice)

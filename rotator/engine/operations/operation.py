@@ -78,8 +78,9 @@ class Operation:
         """Sleep, but return early if the process is asked to stop."""
         clock = self.context.clock
         wake_at = clock.monotonic() + seconds
-        while not self.context.is_stopping() and (remaining := wake_at - clock.monotonic()) > 0:
-            clock.sleep(min(_STOP_CHECK_SECONDS, remaining))
+        with self.context.show_wait(f"{self.name}: waiting to try again"):
+            while not self.context.is_stopping() and (remaining := wake_at - clock.monotonic()) > 0:
+                clock.sleep(min(_STOP_CHECK_SECONDS, remaining))
 
 
 class UnknownKeyError(RotatorError):

@@ -29,6 +29,14 @@ T = TypeVar("T")
 
 _RETRY_INTERVAL_SECONDS = 1.0
 
+_AWAITED_BY_EVENT = {
+    "key.create": "OpenRouter to create the key",
+    "key.verify": "OpenRouter to accept the new key",
+    "key.disable": "OpenRouter to disable the key",
+    "key.delete": "OpenRouter to delete the key",
+    "secret.publish": "the store to save the new key",
+}
+
 
 def run_audited(
     context: Context,
@@ -38,6 +46,7 @@ def run_audited(
     precondition: Callable[[], None] = lambda: None,
     retry_seconds: float = 0.0,
     outcome_fields: Callable[[T], dict[str, Any]] | None = None,
+    awaited: str = "",
 ) -> T:
     """Audit an intent, make the call, audit its outcome, and return the call's result.
 
@@ -50,6 +59,7 @@ def run_audited(
         retry_seconds: for how long to retry each audit write. Used while a new key would otherwise
             be lost.
         outcome_fields: returns additional fields for the outcome, given the call's result.
+        awaited: what a slow call is shown to wait for, if the kind of event does not say enough.
 
     Raises:
         AuditUnavailableError: the intent could not be written, and the call was not made; or the
@@ -76,7 +86,8 @@ def run_audited(
             audit_outcome(Result.FAILED, error=str(error))
             raise
         try:
-            returned = call()
+            with context.show_wait(_describe_wait(intent, awaited)):
+                returned = call()
         except ServiceError as error:
             _handle_provider_error(context, error)
             audit_outcome(_classify_error(error), error=str(error))
@@ -88,6 +99,12 @@ def run_audited(
             subject = f"target {intent.target}" if intent.target else "account"
             log.info("%s: %s %s", subject, intent.log_message, key_hash[:12])
         return returned
+
+
+def _describe_wait(intent: Event, awaited: str) -> str:
+    service = "OpenRouter" if intent.name.startswith("key.") else "the change to be saved"
+    awaited = awaited or _AWAITED_BY_EVENT.get(intent.name, service)
+    return f"{intent.target}: waiting for {awaited}" if intent.target else f"waiting for {awaited}"
 
 
 def append_audit_event(context: Context, event: Event, retry_seconds: float = 0.0) -> None:

@@ -30,10 +30,10 @@ STAGE_LABELS = {"look": "drain", "disable": "disabling", "delete": "deleting"}
 """The labels for the short intermediate stages of an old key, which the legend does not explain."""
 
 NEXT_STEPS = (
-    "Next steps:",
-    "  rotator sandbox   try the commands yourself, still without an account",
-    "  rotator init      set up rotator for your own keys",
-    "  rotator docs      read the manual, starting with `rotator docs quickstart`",
+    "Next steps (`rotator docs quickstart`; without an account, `rotator sandbox`):",
+    "  rotator add FILE          rotate the key in an application's file",
+    "  rotator selftest          check rotator against your account",
+    "  rotator service install   rotate keys on schedule",
 )
 
 

@@ -15,7 +15,7 @@ from itertools import count
 from typing import BinaryIO, TypeVar
 
 from rotator.config import Config
-from rotator.engine.context import Context
+from rotator.engine.context import Context, WaitDisplay
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.common.errors import CancelledError, InvalidRequestError
 from rotator.wiring import Runtime, create_runtime
@@ -42,6 +42,7 @@ class Caller:
         on_progress: receives the label of a task with many items, how many of them are finished,
             and their total. A task starts with 0 finished items. Calls never overlap.
         has_terminal: whether a person has started the command on a terminal.
+        show_wait: shows a slow step to that person. The daemon has its log instead.
     """
 
     warn: Callable[[str], None]
@@ -52,6 +53,7 @@ class Caller:
     on_audit_fallback: Callable[[AuditUnavailableError], None] = lambda _: None
     on_progress: Callable[[str, int, int], None] = lambda *_: None
     has_terminal: bool = False
+    show_wait: WaitDisplay = nullcontext
 
     def start_task(self, label: str, total: int) -> Callable[[], None]:
         """Report the start of a task, and return a thread-safe function that counts one item."""
@@ -97,8 +99,9 @@ def open_runtime(
                 output=output,
                 emergency=caller.on_audit_fallback if emergency else None,
             )
-        ) as runtime,
+        ) as created,
     ):
+        runtime = created if is_daemon else replace(created, show_wait=caller.show_wait)
         if may_write:
             # Failing instead would keep a leaked key in use.
             for warning in runtime.backend.list_permission_warnings():

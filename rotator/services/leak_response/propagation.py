@@ -86,7 +86,10 @@ def await_propagation(
     if wait:
         scope.caller.warn(f"waiting {math.ceil(wait)} s until OpenRouter has propagated the change")
     deadline = clock.monotonic() + wait
-    with callbacks.defer_interrupts():
+    with (
+        callbacks.defer_interrupts(),
+        context.show_wait("waiting for the revocation to take effect"),
+    ):
         while (remaining := deadline - clock.monotonic()) > 0 and not scope.caller.should_stop():
             clock.sleep(min(remaining, _INTERRUPT_POLL_SECONDS))
         rechecked = {index: _recheck(context, result) for index, result in pending.items()}

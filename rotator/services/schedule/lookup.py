@@ -8,7 +8,7 @@ import shlex
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.adapters.clock import SystemClock
@@ -67,14 +67,12 @@ def find_schedules(config: Path) -> list[Schedule]:
 
 
 def add_schedule_advice(config: Path, missing_run: RunDescription) -> RunDescription:
-    """Return the description of a missing run, with other advice if a schedule is installed."""
+    """Return the description of a missing run, which is expected just after `service install`."""
     if not (schedules := find_schedules(config)):
         return missing_run
-    advice = (
-        f"wait for the next scheduled run ({schedules[0].description}); if no run starts within "
-        f"{INTERVAL_MINUTES} minutes, run `rotator service install`"
-    )
-    return replace(missing_run, advice=advice)
+    advice = f"if no run starts within {INTERVAL_MINUTES} minutes, run `rotator service install`"
+    state = f"waiting for the first scheduled run ({schedules[0].description})"
+    return RunDescription("", state, advice)
 
 
 def list_installed(host: Host) -> Iterator[tuple[Scheduler, InstalledSchedule]]:

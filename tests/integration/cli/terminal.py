@@ -15,8 +15,13 @@ ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 
 def on_a_terminal(stand: Stand, *words: str) -> list[str]:
     """Run a command on a pseudo-terminal of 80 columns and return its lines without colours."""
+    return ESCAPES.sub("", capture_terminal(stand, *words)).splitlines()
+
+
+def capture_terminal(stand: Stand, *words: str, on_output=lambda _: None, **variables: str) -> str:
+    """Return a command's exact output. `on_output` gets the bytes so far, while the command runs."""
     master, slave = pty.openpty()
-    environment = {"PATH": os.environ["PATH"], "COLUMNS": "80", "TERM": "xterm"}
+    environment = {"PATH": os.environ["PATH"], "COLUMNS": "80", "TERM": "xterm"} | variables
     arguments = ["--config", str(stand.path), *words]
     process = ForkedCommand(
         arguments, environment | stand.environment, stand.folder, output=(slave, slave)
@@ -31,6 +36,7 @@ def on_a_terminal(stand: Stand, *words: str) -> list[str]:
         if not data:
             break
         output += data
+        on_output(output)
     os.close(master)
     process.wait(timeout=240)
-    return ESCAPES.sub("", output.decode()).splitlines()
+    return output.decode()

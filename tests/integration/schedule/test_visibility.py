@@ -36,9 +36,9 @@ def test_a_missing_or_stale_record_names_the_command(stand, machine) -> None:
 def test_an_installed_schedule_is_named_before_its_first_run(embedded, machine) -> None:
     embedded.call("rotate", "--all")
     embedded.call("service", "install", "--yes")
-    advice = "wait for the next scheduled run (a line in the crontab of ada)"
+    advice = "waiting for the first scheduled run (a line in the crontab of ada)"
     assert advice in embedded.call("status").stdout
-    assert advice in last_run_check(embedded)["hint"]
+    assert advice in last_run_check(embedded)["detail"]
 
 
 def test_add_names_the_command_until_a_schedule_is_installed(embedded, machine) -> None:

@@ -50,7 +50,7 @@ from rotator.cli.config_lookup import (
     find_default_config,
     locate_store,
 )
-from rotator.cli.output import echo, escape_controls, warn
+from rotator.cli.output import echo, escape_controls, print_failure
 from rotator.config.parsers import parse_name
 from rotator.core.formatting import format_names
 from rotator.core.model.outcome import Outcome
@@ -258,10 +258,10 @@ def add(
             result = add_application(request, os.environ, console, caller)
     except ManualStepsRequiredError as error:
         print_manual_steps(error.steps)
-        warn(str(error))
+        print_failure(str(error))
         return exit_codes.USAGE
     except AddFailedError as error:
-        warn(str(error))
+        print_failure(str(error))
         return exit_codes.FAILURE
     print_summary(result, console.rotator_command)
     has_problem = any(target.problem for target in result.plan.targets)

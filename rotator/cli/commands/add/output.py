@@ -12,7 +12,7 @@ from rotator.cli.common.outcome_output import (
 )
 from rotator.cli.common.preview import Row, describe_key, print_rows
 from rotator.cli.common.target_format import shorten_hook_failure
-from rotator.cli.output import echo, short_hash, terminal_width, warn
+from rotator.cli.output import echo, print_failure, short_hash, terminal_width, warn
 from rotator.core.formatting import (
     format_limit,
     format_time_ago,
@@ -229,7 +229,7 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     outcomes = result.deliveries.outcomes
     for outcome in outcomes:
         if not outcome.is_success:
-            warn(f"{outcome.name}: {shorten_hook_failure(outcome.detail)}")
+            print_failure(f"{outcome.name}: {shorten_hook_failure(outcome.detail)}")
     print_deliveries(outcomes)
     if not result.plan.has_work:
         echo("Nothing was changed, because this is already configured.")

@@ -16,7 +16,14 @@ import click
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.outcome_output import outcomes_exit_code
 from rotator.cli.common.session import interruptible_caller, is_confirmed
-from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
+from rotator.cli.output import (
+    echo,
+    print_failure,
+    print_json,
+    print_terminal_hint,
+    short_hash,
+    warn,
+)
 from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.customers.scheduled_settings import format_upcoming_changes, is_schedule
@@ -148,7 +155,7 @@ def _print_outcome(
     customer is active. A failure goes to standard error.
     """
     if outcome.verdict is not ResultCode.DONE:
-        warn(f"{outcome.name}: {outcome.detail}")
+        print_failure(f"{outcome.name}: {outcome.detail}")
         return
     changed = ", ".join(_format_setting(name, value) for name, value in settings.items())
     parts = [part for part in (changed, *upcoming) if part]

@@ -32,7 +32,7 @@ from rotator.cli.common.standalone import (
     set_default,
 )
 from rotator.cli.config_lookup import find_default_config, locate_store
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, print_failure, warn
 from rotator.core.formatting import capitalize_first, format_names, pluralize
 from rotator.errors import ServiceError
 from rotator.services.common.standalone import NetworkOptions
@@ -152,7 +152,7 @@ def init(
     except ConfigWriteError as error:
         for line in error.text.splitlines():
             echo(line, wrap=False)
-        warn(f"{error}; the configuration is printed above")
+        print_failure(f"{error}; the configuration is printed above")
         return exit_codes.USAGE
 
 
@@ -304,7 +304,7 @@ def _init_vault(run: _InitRun, request: InitRequest) -> int:
     try:
         result = create_configuration(request, access, keys, console, run.prompts)
     except SearchIncompleteError as error:
-        warn(str(error))
+        print_failure(str(error))
         return exit_codes.FAILURE
     except ServiceError as error:
         return _report_vault_error(error, access)
@@ -322,7 +322,7 @@ def _report_vault_error(error: ServiceError, access: InitAccess) -> int:
     """Print an error with the names of variables instead of settings, and return the exit code."""
     if not error.advice:
         return report_error(error)
-    warn(access.reword_error(str(error)))
+    print_failure(access.reword_error(str(error)))
     return exit_codes.FAILURE
 
 

@@ -112,10 +112,16 @@ def leaked(
       2  the input contains no key, or a key that cannot be identified
       3  you need to act; the message says how
     """
+    if len(ctx.args) == 1 and _is_target_name(session, name := ctx.args[0]):
+        raise click.UsageError(
+            f"{name} is a target, and nothing was revoked. To replace and revoke its keys, run "
+            f"`rotator rotate {name} --compromised`"
+        )
     if ctx.args:
         raise click.UsageError(
             "do not pass the key as an argument: other users of this machine can see it, and your shell "
-            "saves it in its history. Run `rotator leaked`, and paste the key when asked. For a file, run `rotator leaked < FILE`"
+            "saves it in its history. Run `rotator leaked`, and paste the key when asked. For a file, run `rotator leaked < FILE`. "
+            "For a target or a customer, run `rotator rotate NAME --compromised`"
         )
     candidates = find_candidates(read_input())
     access = _load_access(session, key_file, base_url, network)
@@ -152,6 +158,14 @@ def leaked(
     if isinstance(result, UnresolvedCandidate) and result.verdict is KeyVerdict.UNIDENTIFIED:
         raise click.UsageError(result.detail)
     return exit_codes.most_severe(*codes)
+
+
+def _is_target_name(session: CliSession, argument: str) -> bool:
+    try:
+        config = session.read_config_file(lenient=True)
+    except ConfigurationError:
+        return False
+    return any(target.name == argument for target in config.targets)
 
 
 def _load_access(

@@ -12,7 +12,7 @@ from rotator.cli.commands.leaked.input_reader import discard_late_input
 from rotator.cli.commands.leaked.report import print_stop_result
 from rotator.cli.common.outcome_output import print_deliveries
 from rotator.cli.common.session import interruptible_prompt
-from rotator.cli.output import echo, escape_controls, short_hash, warn, wrap_prompt
+from rotator.cli.output import echo, escape_controls, print_failure, short_hash, warn, wrap_prompt
 from rotator.core.keys.leak_response import LeakAssessment, describe_leak
 from rotator.core.model.outcome import Outcome
 from rotator.services.common.errors import CancelledError
@@ -129,13 +129,13 @@ class LeakConsole:
                 print_stop_result(result.leak, result.stop)
         elif self.only_candidate:
             if result.verdict is not KeyVerdict.UNIDENTIFIED:  # the command raises a usage error
-                warn(f"nothing was changed: {result.detail}")
+                print_failure(f"nothing was changed: {result.detail}")
         elif result.verdict is KeyVerdict.UNIDENTIFIED:
-            warn(f"{result.label}: {result.detail}")
+            print_failure(f"{result.label}: {result.detail}")
         elif result.verdict is KeyVerdict.NOT_CHECKED and not (
             isinstance(previous, UnresolvedCandidate) and previous.detail == result.detail
         ):
-            warn(f"{result.label} was not checked: {result.detail}")
+            print_failure(f"{result.label} was not checked: {result.detail}")
 
     def print_deliveries(self, outcomes: Sequence[Outcome]) -> None:
         """Print where the new keys were delivered. With --json, the document has the problems."""

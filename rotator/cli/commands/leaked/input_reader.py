@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import click
 
-from rotator.cli.output import warn
+from rotator.cli.output import print_notice
 
 MAX_INPUT_BYTES = 16 * 1024 * 1024
 
@@ -55,7 +55,7 @@ def discard_late_input() -> bool:
 def _read_stream() -> bytes:
     """Return the bytes of piped standard input, up to one more than the limit, to reveal excess."""
     if not _is_stdin_readable(_STDIN_NOTICE_SECONDS):
-        warn("waiting for the key on standard input")
+        print_notice("waiting for the key on standard input")
         if not _is_stdin_readable(_STDIN_TIMEOUT_SECONDS):
             raise click.UsageError(
                 f"no key arrived on standard input within {_STDIN_TIMEOUT_SECONDS:.0f} s"

@@ -8,7 +8,7 @@ from typing import Any
 
 from rotator.cli import exit_codes
 from rotator.cli.common.outcome_output import format_replacement, print_next_steps
-from rotator.cli.output import echo, is_terminal, warn
+from rotator.cli.output import echo, is_terminal, print_failure, warn
 from rotator.core.keys.leak_response import LeakAssessment, format_missing_key_advice
 from rotator.core.keys.owner import KeyRole
 from rotator.services.common.operation_runner import describe_propagation
@@ -57,7 +57,8 @@ def print_stop_result(leak: LeakAssessment, stop: StopResult) -> None:
             "OpenRouter rejects the key now." if leak.works else "There is nothing left to revoke."
         )
     if stop.detail:
-        warn(stop.detail)
+        report = warn if stop.stopped else print_failure
+        report(stop.detail)
     if stop.targets_without_key:
         in_other_configuration = (
             leak.unconfigured_target is not None or leak.owner.role is KeyRole.OF_ANOTHER
@@ -81,7 +82,7 @@ def print_after_wait(result: KeyResult) -> None:
             f"{result.label} is not rejected yet. {describe_propagation(stop.propagation_seconds)}"
         )
     else:
-        warn(f"{result.label}: {stop.detail}")
+        print_failure(f"{result.label}: {stop.detail}")
 
 
 def print_summary(results: Sequence[CandidateResult]) -> None:

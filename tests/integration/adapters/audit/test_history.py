@@ -241,7 +241,10 @@ def test_a_changed_limit_has_its_amount() -> None:
         **DONE,
     )
     (entry,) = history_entries(limit)
-    assert (entry.target, entry.sentence) == ("customers/acme", "limit changed to $12.50/month")
+    assert (entry.target, entry.sentence) == (
+        "customers/acme",
+        f"limit of {limit.key_hash[:12]} changed to $12.50/month",
+    )
 
 
 def test_intents_and_bookkeeping_events_produce_no_entries() -> None:

@@ -105,7 +105,7 @@ def test_rotating_many_targets_shows_progress_only_on_a_terminal(stand: Stand) -
     names = [f"app-{number}" for number in range(10)]
     stand.write(names)
     lines = on_a_terminal(stand, "rotate", *names)
-    assert any(re.search(r"\] +1/10  about \w+ left$", line) for line in lines)
+    assert any(re.search(r"\] +1/10  about \w+ left\b", line) for line in lines)
     results = [line.removeprefix("\x1b[K") for line in lines if "->" in line]
     assert sorted(line.partition(":")[0] for line in results) == names
     assert stand.call("rotate", *names).stderr == ""
@@ -348,7 +348,7 @@ def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> N
     retired = terminal_output("retire", "billing-api")
     assert re.search(f"again, run `rotator rollback billing-api` before {day}", retired)
     leaked = terminal_output("rotate", "billing-api", "--compromised")
-    assert "Applications' requests are rejected until they read it." in leaked
+    assert "Requests that still use a disabled key are rejected." in leaked
     assert terminal_output("customer", "set", "acme", "--limit", "2/day").endswith(
         " acme may spend $2/day. acme had limit $60/month before."
     )

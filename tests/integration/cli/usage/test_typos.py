@@ -22,7 +22,13 @@ def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None
 
 @pytest.mark.parametrize(
     ("guess", "command"),
-    [("list", "status"), ("backup", "store backup"), ("restore", "store restore")],
+    [
+        ("list", "status"),
+        ("backup", "store backup"),
+        ("restore", "store restore"),
+        ("rename", "docs operations"),
+        ("set", "add --name NAME"),
+    ],
 )
 def test_a_command_that_users_expect_suggests_the_real_command(
     stand: Stand, guess: str, command: str
@@ -181,3 +187,14 @@ def test_a_missing_store_that_contains_the_audit_trail_is_named_and_not_created(
     assert not embedded.store.exists()
     embedded.store.mkdir(0o700)
     assert embedded.call("customer", "add", "acme").exit_code == 0
+
+
+def test_a_target_s_name_after_leaked_leads_to_the_command_for_a_target(stand: Stand) -> None:
+    result = stand.call("leaked", "billing-api")
+    assert result.exit_code == 2
+    assert "`rotator rotate billing-api --compromised`" in result.stderr
+
+
+def test_an_unquoted_restart_command_is_explained(stand: Stand) -> None:
+    assert "in quotes" in stand.call("add", ".env", "--restart", "docker", "up", "-d").stderr
+    assert "in quotes" not in stand.call("add", ".env", "--restart", "docker up", "-d").stderr
