@@ -2,7 +2,8 @@
 
 A missing field is decoded as its default, so a new field needs no migration. An unknown field or
 enum value is an error, because rewriting such a ledger would lose what a newer release stored. To
-keep that rare for older releases, a new field is omitted while it has its default.
+keep that rare for older releases, a new field is omitted while it has its default. The entries of
+`Ledger.extensions` are the exception: they are preserved without being understood.
 
 An emergency cannot wait for an upgrade. It decodes leniently, using the parts that it understands,
 and `rotator.core.ledger.unknown_fields` preserves the rest when the ledger is written.
@@ -14,6 +15,7 @@ import re
 import types
 import typing
 from collections.abc import Callable, Iterable, Mapping
+from copy import deepcopy
 from dataclasses import MISSING, fields, is_dataclass, replace
 from datetime import UTC, datetime, timedelta
 from enum import Enum
@@ -198,6 +200,8 @@ def _encode_value(value: Any) -> Any:
         return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
     if isinstance(value, timedelta):
         return value.total_seconds()
+    if isinstance(value, dict):
+        return deepcopy(value)
     if isinstance(value, tuple):
         return [_encode_value(item) for item in value]
     if isinstance(value, TrackedKey) and (policies := filter_policies(value.attached)):
@@ -272,6 +276,8 @@ def _build_decoder(annotation: Any, location: str, *, lenient: bool = False) -> 
         return _build_tuple_decoder(
             _build_decoder(arguments[0], f"{location}[]", lenient=lenient), location
         )
+    if origin is Mapping:
+        return _build_scalar_decoder(dict, location)
     if is_dataclass(annotation):
         decode = _build_dataclass_decoder(annotation, location, lenient=lenient)
         is_key = isinstance(annotation, type) and issubclass(annotation, TrackedKey)
@@ -421,5 +427,6 @@ _SCALAR_DECODERS: dict[type, Decoder] = {
     int: _decode_int,
     str: lambda value: intern_value(value) if type(value) is str else None,
     bool: lambda value: value if type(value) is bool else None,
+    dict: lambda value: deepcopy(dict(value)) if isinstance(value, Mapping) else None,  # opaque
 }
 """For each scalar type, a function that converts a JSON value, or returns None if it is invalid."""

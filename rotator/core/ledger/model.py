@@ -12,7 +12,8 @@ names and defaults never change, which is why some fields keep unusual names.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Annotated, Any
@@ -315,7 +316,8 @@ class RetiringKey(TrackedKey):
     Attributes:
         secret: the secret field in which the key was served.
         since: when the key's grace period began.
-        why: why the key is retiring, for display. `removal` decides when it is disabled.
+        why: why the key is retiring. `removal` decides when it may be disabled, but other rules,
+            such as the automatic rollback, depend on this reason.
         removal: when the key may be disabled.
         never_served: whether the key is from an abandoned attempt and certainly was never
             published. Such a key is deleted without quarantine.
@@ -357,6 +359,11 @@ class RetiringKey(TrackedKey):
     def get_serving_order(self) -> tuple[datetime, datetime]:
         """Return a sort key that is greater for a key that was served more recently."""
         return self.since, self.minted_at or self.since
+
+    @property
+    def is_named_by_operator(self) -> bool:
+        """Whether the key came from `rotator add --replaces`, instead of having been served."""
+        return self.why is Reason.REQUESTED
 
     @property
     def is_handed_over_to_peers(self) -> bool:
@@ -578,6 +585,8 @@ class Ledger:
         byok_warned: the latest warning that credits plus BYOK spending exceeded a limit that
             excludes BYOK, or None. Its `spent` is the sum of both.
         lost_limit: a limit that was recently lost because a key without one is served, or None.
+        extensions: JSON values by name, for state that an older release may safely ignore. Unknown
+            entries are preserved. 0.7.0 rejects this field, so 0.8.0 must not add an entry.
     """
 
     secret: Annotated[SecretRef, Stored("secret")]
@@ -605,6 +614,9 @@ class Ledger:
     installation: Annotated[str, Stored("installation", omit_if_default=True)] = ""
     byok_warned: Annotated[LimitWarning | None, Stored("byok_warned", omit_if_default=True)] = None
     lost_limit: Annotated[LostLimit | None, Stored("lost_limit", omit_if_default=True)] = None
+    extensions: Annotated[Mapping[str, Any] | None, Stored("extensions", omit_if_default=True)] = (
+        field(default=None, hash=False)
+    )
 
     @property
     def is_delivery_pending(self) -> bool:

@@ -368,7 +368,7 @@ def check_retiring_key(
             f"key. If you do not recognize that use, {retire} to disable the key now."
         )
         if not snapshot.target.is_customer:
-            is_replaced = entry.why is Reason.REQUESTED
+            is_replaced = entry.is_named_by_operator
             cause = "It is the key that `--replaces` named." if is_replaced else LIKELY_CAUSES
             advice = (
                 f"{last_use}{cause} rotator disables the old key once it is idle and the "

@@ -57,7 +57,7 @@ def can_wait_for_optional_fields(snapshot: Snapshot, reason: Reason) -> bool:
     if is_routine_rotation(snapshot, reason):
         return True
     ledger = snapshot.ledger
-    named = (key for key in ledger.retiring if key.why is Reason.REQUESTED)
+    named = (key for key in ledger.retiring if key.is_named_by_operator)
     key = ledger.served or next(named, None)
     if key is None or not snapshot.is_key_valid(key.hash) or is_compromised(snapshot, key.hash):
         return False

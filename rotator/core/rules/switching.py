@@ -14,7 +14,6 @@ from datetime import datetime, timedelta
 from rotator.core.keys.model import IssuedKey, get_limit_period_start
 from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.reasons import Reason
 from rotator.core.rules.removal import is_retired_by_removal
 from rotator.core.target import DeadlineAction, HookEvent, LimitReset
 
@@ -70,8 +69,7 @@ def is_awaiting_switch(snapshot: Snapshot, entry: RetiringKey, policy: Retiremen
         policy.then is DeadlineAction.DISABLE
         and snapshot.earliest_now >= entry.get_drain_deadline(policy)
     )
-    is_named_by_operator = entry.why is Reason.REQUESTED
-    must_wait = is_named_by_operator or (
+    must_wait = entry.is_named_by_operator or (
         was_used_late(snapshot, entry, policy) and not is_overridden
     )
     return must_wait and not _was_newer_key_used(snapshot, entry)

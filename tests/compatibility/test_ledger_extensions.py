@@ -1,0 +1,37 @@
+"""The ledger's `extensions` keep what a later release stores, and are never added by this one."""
+
+from datetime import timedelta
+
+import httpx
+import pytest
+
+from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
+from tests.support.application import NAME, POLICY
+from tests.unit.core.builders import ledger
+
+ENTRIES = {"later": {"list": [1, 2.5, None, {"text": "é"}], "empty": {}}, "flag": False}
+
+
+@pytest.mark.parametrize("added", [{"extensions": ENTRIES}, {}])
+def test_a_key_s_whole_life_leaves_the_extensions_as_they_were(stand, advance_clock, added):
+    stand.write([NAME], policy=POLICY)
+    stand.call("run", "--once")
+    first = stand.served()
+    mount, _, state = stand.config().vault.state.partition("/")
+    url = f"{stand.sandbox.vault_url}/v1/{mount}/data/{state}/targets/{NAME}"
+    with httpx.Client(headers={"X-Vault-Token": stand.sandbox.vault_token}) as vault:
+        vault.post(
+            url, json={"data": vault.get(url).json()["data"]["data"] | added}
+        ).raise_for_status()
+        assert stand.call("rotate", NAME).exit_code == 0
+        for _ in range(3):
+            advance_clock(timedelta(days=4))
+            assert stand.call("run", "--once").exit_code == 0
+        document = vault.get(url).json()["data"]["data"]
+    assert stand.issued()[first]["deleted"]
+    assert {name: document[name] for name in document.keys() & {"extensions"}} == added
+
+
+def test_extensions_that_are_not_an_object_are_damage():
+    with pytest.raises(LedgerDecodeError, match=r"ledger\.extensions"):
+        decode_ledger(encode_ledger(ledger()) | {"extensions": ["later"]})
