@@ -22,20 +22,37 @@ ALIASES: Mapping[str, Mapping[str, str]] = {
         "rendering": "rotator.adapters.logs.format.create_formatter",
     },
     "rotator.adapters.vault": {
+        "AppRoleAuth": "rotator.wiring.released_forms.AppRoleAuth",
+        "CertAuth": "rotator.wiring.released_forms.CertAuth",
+        "Grant": "rotator.wiring.released_forms.Grant",
+        "JwtAuth": "rotator.wiring.released_forms.JwtAuth",
         "Listing": "rotator.adapters.vault.search.SecretListing",
+        "Login": "rotator.adapters.vault.login.LoginMethod",
         "PER_SECOND": "rotator.adapters.vault.search.MAX_REQUESTS_PER_SECOND",
+        "Place": "rotator.adapters.vault.client.MountedPath",
+        "TokenAuth": "rotator.adapters.vault.login.TokenLogin",
         "TokenFacts": "rotator.adapters.vault.client.VaultTokenInfo",
+        "Unwrapping": "rotator.adapters.vault.login.SecretIdUnwrapper",
         "as_meant": "rotator.adapters.vault.kv.strip_api_data_segment",
     },
     "rotator.config": {
+        "AppRoleAuth": "rotator.config.schema.AppRoleAuth",
         "AuditConfig": "rotator.config.schema.AuditConfig",
+        "Auth": "rotator.config.schema.VaultAuth",
+        "CertAuth": "rotator.config.schema.CertAuth",
         "DaemonConfig": "rotator.config.schema.DaemonConfig",
+        "JwtAuth": "rotator.config.schema.JwtAuth",
+        "KubernetesAuth": "rotator.config.schema.KubernetesAuth",
         "Listen": "rotator.config.schema.ListenAddress",
         "LogConfig": "rotator.config.schema.LogConfig",
+        "MaxDead": "rotator.core.target.SafetyThreshold",
         "NotifyConfig": "rotator.config.schema.NotifyConfig",
         "OpenRouterConfig": "rotator.config.schema.OpenRouterConfig",
         "References": "rotator.config.secrets.SecretResolver",
+        "TokenAuth": "rotator.config.schema.TokenAuth",
         "VaultConfig": "rotator.config.schema.VaultConfig",
+        "resolve": "rotator.wiring.released_forms.resolve",
+        "stamp": "rotator.config.secrets._file_stamp",
     },
     "rotator.daemon": {
         "Daemon": "rotator.daemon.loop.Daemon",
@@ -58,6 +75,7 @@ ALIASES: Mapping[str, Mapping[str, str]] = {
     },
     "rotator.web": {
         "AuditRecorder": "rotator.web.audit_recorder.AuditRecorder",
+        "Request": "rotator.web.app.WebRequest",
         "serve": "rotator.web.server.serve",
     },
     "rotator.wiring": {
@@ -68,17 +86,21 @@ ALIASES: Mapping[str, Mapping[str, str]] = {
         "References": "rotator.config.secrets.SecretResolver",
         "Services": "rotator.wiring.runtime.Runtime",
         "WITHOUT_PROVIDER": "rotator.wiring.mode.COMMANDS_WITHOUT_OPENROUTER",
+        "bare_issuer": "rotator.wiring.released_forms.bare_issuer",
         "connect": "rotator.wiring.runtime.create_runtime",
         "draw": "rotator.wiring.runtime.new_id",
         "issuer_with": "rotator.wiring.standalone.create_standalone_issuer",
+        "limits_of": "rotator.wiring.released_forms.limits_of",
         "own_secrets": "rotator.wiring.credentials.credential_sources",
         "secrets_at_use": "rotator.wiring.credentials.on_demand_secret_sources",
         "settings_of": "rotator.wiring.runtime.build_planner_settings",
+        "vault_with": "rotator.wiring.released_forms.vault_with",
     },
 }
 """For each module, a map from each released name to the dotted path of the current object."""
 
 MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
+    "rotator.core.target.SafetyThreshold": {"of": "get_max_affected"},
     "rotator.daemon.controller.state.DaemonState": {
         "hanging": "overdue_activities",
         "key_refused": "management_key_error",
@@ -94,6 +116,8 @@ MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
         "without_vault": "current_outage",
     },
     "rotator.engine.operations.operation.UnknownKeyError": {"told": "already_logged"},
+    "rotator.wiring.released_forms.AppRoleAuth": {"wrapping": "unwrapper"},
+    "rotator.wiring.released_forms.Grant": {"known": "is_ttl_known"},
     "rotator.wiring.runtime.Runtime": {
         "begun": "started_contexts",
         "gate": "rate_limiter",

@@ -16,14 +16,6 @@ import pytest
 from rotator.compat import ALIASES, MEMBER_ALIASES
 from tests.support.stand import Stand
 
-WITHOUT_COUNTERPART = {
-    "rotator.config.resolve",
-    "rotator.config.stamp",
-    "rotator.wiring.bare_issuer",
-    "rotator.wiring.vault_with",
-}
-"""Functions of release 3 that release 4 removed."""
-
 
 def exported_names(root: Path) -> Iterator[tuple[str, str]]:
     """Yield the module and the name of each export in the source tree of a release."""
@@ -44,7 +36,7 @@ def test_every_exported_name_is_importable(released: Callable[[int], Path], rele
     assert len(values) > 30
     # A submodule with the same name would hide the exported function.
     missing = {name for name, value in values.items() if isinstance(value, ModuleType | None)}
-    assert missing == (WITHOUT_COUNTERPART if release == 3 else set())
+    assert missing == set()
 
 
 def test_a_star_import_gives_every_name_of_release_4(released: Callable[[int], Path]) -> None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import is_dataclass, replace
+from importlib import import_module
+from itertools import takewhile
 
 import pytest
 
@@ -13,6 +16,7 @@ from rotator.wiring.runtime import ReadOnlyAuditSink
 from tests.compatibility.signatures import (
     accepts_every_call,
     find_breaks,
+    format_parameters,
     parse_parameters,
     read_record,
 )
@@ -28,24 +32,24 @@ KNOWN_BREAKS = {
         "0.1.0": "adapters.vault.VaultSettings",
         "0.2.0": "adapters.vault.VaultSettings",
     },
-    "CHANGELOG.md lists these functions as removed.": {
-        "0.1.0": "config.resolve config.stamp",
-        "0.2.0": "wiring.bare_issuer",
-        "0.3.0": "wiring.vault_with",
-    },
-    "0.3.0 no longer exported these names, and only its exports were kept as aliases.": {
+    "These were parts of the first web server and daemon, and have no counterpart.": {
         "0.1.0": """
-            adapters.vault.AppRoleAuth adapters.vault.CertAuth adapters.vault.Grant
-            adapters.vault.JwtAuth adapters.vault.Login adapters.vault.Place
-            adapters.vault.TokenAuth adapters.vault.Unwrapping config.AppRoleAuth config.Auth
-            config.CertAuth config.JwtAuth config.KubernetesAuth config.MaxDead config.TokenAuth
-            daemon.Workers daemon.served web.Answer web.Answers web.Busy web.Process web.Request
-            web.Role web.Source web.Vitals web.WebServer wiring.build wiring.limits_of
+            daemon.Workers daemon.served web.Answer web.Answers web.Busy web.Process web.Role
+            web.Source web.Vitals web.WebServer wiring.build
         """,
-        "0.2.0": """
-            adapters.vault.AppRoleAuth adapters.vault.CertAuth adapters.vault.Grant
-            adapters.vault.JwtAuth adapters.vault.Login adapters.vault.TokenAuth
-            adapters.vault.Unwrapping wiring.limits_of
+    },
+    "The client, and no longer each login class, renews tokens and paces logins.": {
+        "0.1.0": "adapters.vault.Unwrapping.unwrap adapters.vault.Login.stamp "
+        + " ".join(
+            f"adapters.vault.{login}.{member}"
+            for login in ("AppRoleAuth", "CertAuth", "JwtAuth", "Login", "TokenAuth")
+            for member in ("acquire", "pace", "patience", "renew")
+        ),
+    },
+    "The parameter is a connection now, instead of a function that opens one.": {
+        "0.1.0": """
+            adapters.vault.AppRoleAuth.log_in adapters.vault.CertAuth.log_in
+            adapters.vault.JwtAuth.log_in
         """,
     },
     "By 0.5.0, these needed other internal objects, or had lost a parameter for tests.": {
@@ -101,6 +105,29 @@ def test_every_released_signature_and_member_still_exists():
     }
     assert sorted(breaks - known) == [], "see fixtures/signatures.json for the released form"
     assert sorted(known - breaks) == [], "these work again, so remove them from KNOWN_BREAKS"
+
+
+def test_fields_that_exported_classes_gained_after_0_7_0_are_keyword_only():
+    """A new positional field would fix the order of the fields for all later releases."""
+
+    def list_positions(text):
+        parameters = parse_parameters(text).parameters.values()
+        return {field.name for field in parameters if field.kind < field.KEYWORD_ONLY}
+
+    released = defaultdict(set)
+    for release in takewhile(lambda release: release != "0.8.0", RECORD):
+        for name, endings in RECORD[release].items():
+            module, _, attribute = name.rpartition(".")
+            value = getattr(import_module(module), attribute, None)
+            if is_dataclass(value) and endings[0].startswith("("):
+                released[value] |= list_positions(endings[0])
+    added = {
+        f"{value.__name__}.{name}"
+        for value, positions in released.items()
+        for name in list_positions(format_parameters(value)) - positions
+    }
+    # 0.7.0 had these fields, but did not export their classes.
+    assert added == {"TokenLogin.advice", "WebRequest.authorization"}
 
 
 def test_the_latest_release_is_recorded():
