@@ -31,6 +31,7 @@ KEY_PATH = re.compile(r"(?<!/auth)/(api-)?keys?(/|$)")
 """Every endpoint with such a path is recorded, so that a new one is noticed too. `/auth` is OAuth."""
 
 RELATED = {
+    "GET /activity",
     "GET /credits",
     "GET /workspaces",
     "GET /byok",

@@ -91,6 +91,12 @@ def credits_and_call(caller: Caller, _: ManualClock) -> tuple[float, int]:
     return bought, status(caller.complete, caller.create()[0])
 
 
+def activity_of_deleted_key(caller: Caller, _: ManualClock) -> int:
+    hash_ = caller.create()[1]["hash"]
+    caller.account.set_deleted(hash_)
+    return status(caller.account.activity, caller.management, {"api_key_hash": hash_})
+
+
 def new_key_is_read_listed_and_assigned(caller: Caller, clock: ManualClock) -> list[Any]:
     (_, key), guardrail = caller.create(), caller.account.add_guardrail()
 
@@ -167,6 +173,7 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "creator_hidden": (True, created_key_probe("creator_user_id", creator_user_id="u"), "u", None),
     "unreported_propagation_seconds": (60, calls_after(True), [401, 401], [200, 401]),
     "enable_lag_seconds": (60, calls_after(True, False), [200, 200], [401, 200]),
+    "deleted_key_activity_empty": (True, activity_of_deleted_key, 404, 200),
     "billed_by_invoice": (True, credits_and_call, (1000, 402), (0, 200)),
     "new_key_read_lag_seconds": (
         60,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from openrouter import OpenRouter, errors, operations
@@ -287,6 +287,30 @@ def test_unknown_fields_appear_in_responses_and_cannot_be_written(
 
     assert (created["trace"], created["data"]["trace"], listing["trace"]) == (1, 1, 1)
     assert [(key["region"], key["trace"]) for key in listing["data"]] == [(None, 1), ("eu", 1)]
+
+
+def test_the_activity_has_completed_days_and_the_quirks_of_live_responses(
+    sdk: OpenRouter, published: ValidatingClient, clock: ManualClock
+) -> None:
+    account = published.sandbox.account
+    created = sdk.api_keys.create(name="a")
+    for _ in range(40):
+        clock.advance(days=1)
+        account.spend(created.data.hash, 1, model="a/b")
+        account.spend(created.data.hash, 2, byok=1, model="a/b")
+    today = account.now().date()
+
+    rows = sdk.analytics.get_user_activity(request={"api_key_hash": created.data.hash}).data
+    assert [row.date_ for row in rows[:2]] == [f"{today - timedelta(days=1)} 00:00:00"] * 2
+    assert sum(row.usage for row in rows) == 31 * 3
+    assert sum(row.byok_usage_inference for row in rows) == 31
+    assert len(published.call("GET", "/activity")["data"]) == len(rows)
+    for options, status in (
+        ({"query": f"?date={today}"}, 400),
+        ({"query": f"?api_key_hash={'0' * 64}"}, 404),
+        ({"key": created.key}, 403),
+    ):
+        assert published.call("GET", "/activity", **options)["error"]["code"] == status
 
 
 def test_faults_inject_a_firewall_page_and_a_conflict(sdk: OpenRouter, sandbox: Sandbox) -> None:

@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable
 from datetime import datetime
 
+from rotator.sandbox.openrouter.activity import ActivityEndpoints
 from rotator.sandbox.openrouter.allowlists import AllowlistEndpoints
 from rotator.sandbox.openrouter.guardrails import GuardrailEndpoints
 from rotator.sandbox.openrouter.keys import KeyEndpoints
@@ -18,6 +19,7 @@ from rotator.sandbox.openrouter.workspaces import WorkspaceEndpoints
 class OpenRouterAccount(
     KeyEndpoints,
     SpendingEndpoints,
+    ActivityEndpoints,
     GuardrailEndpoints,
     PolicyEndpoints,
     AllowlistEndpoints,

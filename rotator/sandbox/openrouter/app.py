@@ -25,6 +25,7 @@ _PATHS_WITH_QUERY = {
     *ALLOWLIST_FIELDS,
     *(path + suffix for path in POLICY_PATHS.values() for suffix in ("", "/{id}")),
     _POLICY_ASSIGNMENT,
+    "/activity",
 }
 
 
@@ -69,6 +70,7 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
             route("DELETE", "/keys/{hash}", account.delete_key),
             route("GET", "/key", account.current_key),
             route("GET", "/credits", account.credits),
+            route("GET", "/activity", account.activity),
             route("GET", "/workspaces", account.list_workspaces),
             route("GET", "/guardrails", account.list_guardrails),
             route("GET", "/guardrails/assignments/keys", account.list_assignments),

@@ -6,7 +6,7 @@ With the defaults, every assumption holds. Each switch makes one assumption fals
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
@@ -87,6 +87,10 @@ class Deviations:
     # A 404 for a hash means that the key was deleted.
     other_workspace_key_not_found: bool = False
     """A workspace-scoped management key gets 404 instead of 403 for a key of another workspace."""
+
+    # `GET /activity` returns 404 for a deleted key, as it does for a hash that never existed.
+    deleted_key_activity_empty: bool = field(default=False, kw_only=True)
+    """The response has no rows, like that for an idle key."""
 
     # A key's hash is the SHA-256 of its plaintext.
     opaque_hashes: bool = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import date, datetime
 from typing import Any, Literal
 
 from rotator.sandbox.openrouter.windows import Reset, render_time, window_end, window_start
@@ -19,6 +19,8 @@ BudgetScope = Literal[
     "key_limit",
 ]
 """The budget layers, in the order in which they are enforced. `key_limit` is a key's own limit."""
+
+DEFAULT_MODEL = "sandbox/echo"
 
 
 def key_hash(plaintext: str) -> str:
@@ -70,6 +72,20 @@ class Policy:
     opted_out: set[str] = field(default_factory=set)
 
 
+@dataclass(frozen=True, slots=True)
+class ModelUsage:
+    """The requests to one model, and their cost in credits (`usd`) and through BYOK."""
+
+    usd: float = 0.0
+    byok: float = 0.0
+    requests: int = 0
+
+    def __add__(self, other: ModelUsage) -> ModelUsage:
+        return ModelUsage(
+            self.usd + other.usd, self.byok + other.byok, self.requests + other.requests
+        )
+
+
 @dataclass(slots=True)
 class Key:
     """A stored key. The account keeps only the hash, never the plaintext."""
@@ -102,6 +118,8 @@ class Key:
     unknown_settings: dict[str, Any] = field(default_factory=dict)
     spent: dict[datetime, tuple[float, float]] = field(default_factory=dict)
     """The USD spent on each UTC day, as a pair: OpenRouter credits, and BYOK spending."""
+    model_usage: dict[tuple[date, str], ModelUsage] = field(default_factory=dict, kw_only=True)
+    """The same spending, by UTC day and model."""
 
     def expired(self, now: datetime) -> bool:
         """Return whether the key has expired by `now`. A key without an expiry never does."""
@@ -125,11 +143,13 @@ class Key:
             for tag in self.tags
         )
 
-    def spend(self, usd: float, byok: float, now: datetime) -> None:
+    def spend(self, usd: float, byok: float, now: datetime, model: str = DEFAULT_MODEL) -> None:
         """Add credit spending (`usd`) and BYOK spending, both in USD, to the UTC day of `now`."""
         day = window_start("daily", now)
         before = self.spent.get(day, (0.0, 0.0))
         self.spent[day] = (before[0] + usd, before[1] + byok)
+        usage = self.model_usage.get((day.date(), model), ModelUsage())
+        self.model_usage[day.date(), model] = usage + ModelUsage(usd, byok, requests=1)
 
     def usage(self, reset: Reset | None, now: datetime) -> tuple[float, float]:
         """Return the credit spending and the BYOK spending in the current window.

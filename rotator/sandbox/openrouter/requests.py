@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import uuid
 from typing import Annotated, Any, TypeVar
 
@@ -110,6 +111,15 @@ class Listing(BaseModel):
 class KeyListing(Listing):
     tag: Text | None = None
     creator_user_id: Text | None = None
+
+
+class ActivityQuery(BaseModel):
+    """The simulated filters. The others are rejected, because ignoring one would falsify a total."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    date: dt.date | None = None
+    api_key_hash: Text | None = None
 
 
 class PolicyQuery(BaseModel):

@@ -6,7 +6,13 @@ from collections.abc import Mapping
 from typing import Any, get_args
 
 from rotator.sandbox.openrouter.errors import ApiError
-from rotator.sandbox.openrouter.records import Budget, BudgetScope, Key, find_effective_budget
+from rotator.sandbox.openrouter.records import (
+    DEFAULT_MODEL,
+    Budget,
+    BudgetScope,
+    Key,
+    find_effective_budget,
+)
 from rotator.sandbox.openrouter.state import AccountState
 
 _BUDGET_ERRORS = {
@@ -21,13 +27,15 @@ _BUDGET_ERRORS = {
 
 
 class SpendingEndpoints(AccountState):
-    def spend(self, hash_: str, usd: float, *, byok: float = 0.0) -> None:
+    def spend(
+        self, hash_: str, usd: float, *, byok: float = 0.0, model: str = DEFAULT_MODEL
+    ) -> None:
         """Record spending and a use of a key, without a request.
 
         `usd` is charged to the account's credits, and `byok` is the BYOK spending in USD.
         """
         with self._lock:
-            self._keys[hash_].spend(usd, byok, self.now())
+            self._keys[hash_].spend(usd, byok, self.now(), model)
             self._record_use(self._keys[hash_])
 
     def add_delayed_spending(self, hash_: str, usd: float) -> None:
@@ -69,7 +77,7 @@ class SpendingEndpoints(AccountState):
             key, now = self._authenticate(authorization), self.now()
             if key.management:
                 raise ApiError(401, "User not found.")  # Seen live: Davidvandijcke/coarse#173.
-            model = str(body.get("model", "sandbox/echo"))
+            model = str(body.get("model", DEFAULT_MODEL))
             self._require_allowed_model(key, model)
             free = model.endswith(":free")
             # A free model passes the key's own limit. Seen live: dAAAb/canfly-ai at ba030cfb.
@@ -86,7 +94,7 @@ class SpendingEndpoints(AccountState):
                 raise ApiError(403, f"{reason} ({window} limit)", metadata)
             if self._total_usage() >= self.total_credits and not self.deviations.billed_by_invoice:
                 raise ApiError(402, "Insufficient credits", {"limit_source": "openrouter_credits"})
-            key.spend(0.0 if free else self.completion_cost, 0.0, now)
+            key.spend(0.0 if free else self.completion_cost, 0.0, now, model)
             if not (free and self.deviations.last_used_at_ignores_free_calls):
                 self._record_use(key)
             message = {"role": "assistant", "content": "This is the sandbox."}

@@ -26,7 +26,9 @@ from tests.support.paths import ROOT
 OPENROUTER = Path(__file__).with_name("openrouter.json")
 OPERATORS = Path(__file__).with_name("operators.json")
 
-_PATHS = re.compile(r"/(key|keys|credits|workspaces|byok|observability/destinations)(/\{\w+\})?")
+_PATHS = re.compile(
+    r"/(key|keys|credits|activity|workspaces|byok|observability/destinations)(/\{\w+\})?"
+)
 _METHODS = ("get", "post", "patch", "delete")
 
 _CONSTRAINTS = {
