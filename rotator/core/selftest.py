@@ -34,6 +34,7 @@ class SelftestCheck(StrEnum):
     POLICY_ASSIGNMENT = "policy_assignment"
     WORKSPACE_LISTING = "workspace_listing"
     CREDITS = "credits"
+    ACTIVITY = "activity"
     DISABLE_PROPAGATION = "disable_propagation"
     DELETE_PROPAGATION = "delete_propagation"
     ENABLE_PROPAGATION = "enable_propagation"
@@ -145,6 +146,10 @@ _IMPACTS = {
     SelftestCheck.CREDITS: (
         "rotator cannot warn you before the account's credits are exhausted. Watch the balance in "
         "OpenRouter's console."
+    ),
+    SelftestCheck.ACTIVITY: (
+        "`rotator spend --by day` and `--by model` fail, and the status page has no chart. Use the "
+        "activity page in OpenRouter's console. Rotations and limits are not affected."
     ),
     SelftestCheck.LISTING_ORDER: (
         "In a workspace with more than 100 keys, listings may fail or miss keys. Compare "

@@ -40,6 +40,7 @@ CONSTANTS = {
     "secret versions that `rollback` searches": "rotator.core.planner.rollback.MAX_ROLLBACK_VERSIONS",
     "deleted keys that a ledger remembers": "rotator.core.ledger.model.MAX_DELETED_KEYS",
     "other fields that a ledger records as containing the same key": "rotator.core.ledger.model.MAX_OTHER_REFS",
+    "spending by day and model from OpenRouter": "rotator.adapters.openrouter.activity.MAX_ACTIVITY_BYTES",
     "response from OpenRouter": "rotator.adapters.openrouter.client.MAX_RESPONSE_BYTES",
     "pages in the key listing of one workspace": "rotator.adapters.openrouter.listing.MAX_PAGES",
     "keys in a BYOK or logging allowlist": "rotator.core.keys.attachments.MAX_ALLOWLIST_KEYS",

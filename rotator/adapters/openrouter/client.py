@@ -91,6 +91,7 @@ class OpenRouterClient:
         *,
         query: Mapping[str, str] | None = None,
         body: Mapping[str, Any] | None = None,
+        max_bytes: int = MAX_RESPONSE_BYTES,
     ) -> RequestResult:
         """Send a request once, and return the response or `NoResponse`. This never raises.
 
@@ -112,7 +113,7 @@ class OpenRouterClient:
                 is_uncompressed = headers.get("content-encoding", "identity") == "identity"
                 for chunk in response.iter_bytes() if is_uncompressed else ():
                     content += chunk
-                    if len(content) > MAX_RESPONSE_BYTES:
+                    if len(content) > max_bytes:
                         break
                 else:
                     is_fully_read = True
@@ -128,7 +129,11 @@ class OpenRouterClient:
             status in {204, 304} or "content-length" in headers or "transfer-encoding" in headers
         )
         return OpenRouterResponse(
-            status, headers, value, is_fully_read and (has_framing or value is not None)
+            status,
+            headers,
+            value,
+            is_fully_read and (has_framing or value is not None),
+            exceeded_bytes=max_bytes if len(content) > max_bytes else None,
         )
 
 

@@ -50,12 +50,14 @@ class OpenRouterResponse:
         headers: the headers, with case-insensitive names.
         body: the parsed JSON body, or None if the body is not JSON.
         is_complete: whether the whole body arrived.
+        exceeded_bytes: the size limit, if the body was abandoned because it is larger.
     """
 
     status: int
     headers: Mapping[str, str] = field(repr=False)
     body: Any = field(repr=False)
     is_complete: bool
+    exceeded_bytes: int | None = None
 
     @property
     def success_body(self) -> Mapping[str, Any] | None:
@@ -237,6 +239,9 @@ def _describe_response(response: OpenRouterResponse, context: RequestContext) ->
     """Return the cause of a failed response, from documented fields only, and any advice."""
     status = f"HTTP {response.status}"
     credential = context.credential.reveal()
+    if response.exceeded_bytes is not None:
+        limit = f"rotator's size limit of {response.exceeded_bytes // 2**20} MiB"
+        return Problem(f"{status}, and the response was cut short at {limit}")
     if not response.is_complete:
         return Problem(f"{status}, and the response was cut short")
     if 300 <= response.status < 400:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Literal
 
 import click
 
@@ -51,9 +51,9 @@ _MONTH_PATTERN = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
 @click.argument("names", nargs=-1, metavar="[NAME...]")
 @click.option(
     "--by",
-    type=click.Choice(["target", "customer", "group"]),
+    type=click.Choice(["target", "customer", "group", "day", "model"]),
     default="target",
-    help="Show one row for each target, customer or group.  [default: target]",
+    help="Show one row for each target, customer, group, day or model.  [default: target]",
 )
 @over_option
 @click.option("--last-week", is_flag=True, help="Report last week, Monday to Sunday.")
@@ -67,7 +67,7 @@ def spend(
     session: CliSession,
     *,
     names: tuple[str, ...],
-    by: Grouping,
+    by: Grouping | Literal["day", "model"],
     last_week: bool,
     month: str | None,
     over: int | None,
@@ -85,12 +85,15 @@ def spend(
 
     A past week or month has a report only if the daemon or `rotator run --once` ran around the end
     of that period. The figures in such a report are final. Amounts are in US dollars, and days
-    start at midnight UTC. For earlier days, or for costs by model, see
-    https://openrouter.ai/activity.
+    start at midnight UTC.
+
+    --by day and --by model report the last 30 completed days: of the whole account, or with NAME,
+    of all keys of one target or customer.
 
     \b
     Examples:
       rotator spend
+      rotator spend --by model              # the whole account, in the last 30 days
       rotator spend acme --json             # one customer's usage
       rotator spend customers --over 80     # customers close to their limit
       rotator spend customers --last-week
@@ -106,6 +109,14 @@ def spend(
         raise click.UsageError("cannot combine --csv with --json, or --last-week with --month")
     if month is not None and not _MONTH_PATTERN.fullmatch(month):
         raise click.BadParameter("must be a month such as 2026-11", param_hint="--month")
+    if by == "day" or by == "model":  # noqa: PLR1714 - mypy narrows the type only in this form
+        from rotator.cli.commands.spend_activity import report_activity
+
+        if last_week or month or over is not None:
+            raise click.UsageError(
+                f"--by {by} reports the last 30 completed days: omit --last-week, --month and --over"
+            )
+        return report_activity(session, names, by, as_csv=as_csv, as_json=as_json)
 
     config = session.load_config(lenient=True)
     names = resolve_names(config, names)

@@ -224,6 +224,16 @@ def check_credits(run: SelftestRun) -> Iterator[AssumptionResult]:
     yield SelftestCheck.CREDITS.passed("the account's credits can be read")
 
 
+def check_activity(run: SelftestRun) -> Iterator[AssumptionResult]:
+    """Yield a passed result if the account's spending by day and model can be read."""
+    rows = _read(run, lambda reader: reader.activity())
+    yield SelftestCheck.ACTIVITY.passed(
+        "the spending by day and model can be read"
+        if rows
+        else "the request works, but the account has no recent spending to read"
+    )
+
+
 def _read(run: SelftestRun, read: Callable[[AccountReader], T], *, optional: bool = True) -> T:
     """Run a read with the run's retries, and return its result.
 

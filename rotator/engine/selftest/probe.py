@@ -116,6 +116,8 @@ class AccountReader(Protocol):
 
     def credit(self) -> object: ...
 
+    def activity(self) -> object: ...
+
 
 class Probe(Protocol):
     """OpenRouter's API in one workspace. Each call is sent once, and none raises an error."""

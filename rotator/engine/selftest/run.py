@@ -46,6 +46,7 @@ _CHECKS_BY_STEP: dict[SelftestStep, tuple[SelftestCheck, ...]] = {
     account_checks.check_policies: (SelftestCheck.POLICY_LISTING, SelftestCheck.POLICY_ASSIGNMENT),
     account_checks.check_workspace_listing: (SelftestCheck.WORKSPACE_LISTING,),
     account_checks.check_credits: (SelftestCheck.CREDITS,),
+    account_checks.check_activity: (SelftestCheck.ACTIVITY,),
     timing_checks.check_propagation: (
         SelftestCheck.DISABLE_PROPAGATION,
         SelftestCheck.DELETE_PROPAGATION,

@@ -41,6 +41,7 @@ READ_CHECKS = {
     "policy_listing": "/guardrails/policies/moderation",
     "workspace_listing": "/workspaces",
     "credits": "/credits",
+    "activity": "/activity",
 }
 """Checks of reads, each with one of its routes."""
 
@@ -144,7 +145,7 @@ def test_by_default_no_model_is_called_and_what_was_not_checked_is_skipped(stand
     assert set(re.findall(r"^skipped +(\w+) +\w", result.stdout, re.MULTILINE)) == {
         "zero_limit_blocks", "key_creator", "listing_page_size", "other_workspace_key", "last_used_at",
     }  # fmt: skip
-    assert "25 passed, 0 failed, 5 skipped; 6 test keys created and deleted." in result.stdout
+    assert "26 passed, 0 failed, 5 skipped; 6 test keys created and deleted." in result.stdout
     assert stand.sandbox.calls.count("openrouter", path="*/completions") == 0
 
 
@@ -261,7 +262,14 @@ def test_differences_that_a_rotation_tolerates_fail_no_check(stand: Stand) -> No
     deviations = stand.sandbox.account.deviations
     deviations.limit_rounded_up_to_decimals = 9
     deviations.new_key_read_lag_seconds = deviations.new_key_auth_lag_seconds = 3
-    for path in ("/guardrails/*", "/byok", "/observability/*", "/workspaces", "/credits"):
+    for path in (
+        "/guardrails/*",
+        "/byok",
+        "/observability/*",
+        "/workspaces",
+        "/credits",
+        "/activity",
+    ):
         reject(stand, "GET", path, 403)
     assert set(READ_CHECKS) <= checks_with(selftest(stand), "skipped")
 
