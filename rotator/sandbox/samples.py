@@ -57,15 +57,20 @@ def write_sample_config(sandbox: Sandbox, folder: Path) -> Path:
     return write_config(sandbox, folder, USER_SETTINGS_MARKER + (user_settings or SETTINGS))
 
 
-def write_sample_env_file(sandbox: Sandbox, folder: Path) -> Path:
-    """Create a key, write it to a ``.env`` file below `folder`, and return the file's path.
+def create_trial_directory(folder: Path, name: str) -> Path:
+    """Return a subdirectory without a configuration, such as ``app`` or ``app-2``.
 
-    A subdirectory in which the user has already run ``rotator add`` is left alone, because its
-    configuration and store refer to the keys of an earlier sandbox.
+    An existing configuration is left alone, because it refers to the keys of an earlier sandbox.
     """
-    candidates = (folder / ("app" if number == 1 else f"app-{number}") for number in count(1))
+    candidates = (folder / (name if number == 1 else f"{name}-{number}") for number in count(1))
     directory = next(path for path in candidates if not (path / CONFIG_FILE_NAME).exists())
     directory.mkdir(exist_ok=True)
+    return directory
+
+
+def write_sample_env_file(sandbox: Sandbox, folder: Path) -> Path:
+    """Create a key, write it to a ``.env`` file below `folder`, and return the file's path."""
+    directory = create_trial_directory(folder, "app")
     created = sandbox.account.create_key(f"Bearer {sandbox.management_key}", {"name": "chatbot"})
     env_file = directory / "chatbot.env"
     env_file.touch(mode=0o600)

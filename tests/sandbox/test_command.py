@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from rotator.sandbox.sample_spending import RUNAWAY_MODEL
 from rotator.sandbox.samples import write_sample_env_file
 from rotator.sandbox.server import Sandbox
 from tests.sandbox.command import run_printed_commands, serving
@@ -47,6 +48,15 @@ def test_the_printed_commands_rotate_the_key_in_the_sample_file_and_leave_home_a
     assert env_file.read_text() != before
     assert output.endswith(env_file.read_text())
     assert list(home.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_the_printed_commands_show_the_sample_spending(tmp_path: Path) -> None:
+    env = {"HOME": str(tmp_path), "PATH": f"{EXECUTABLE.parent}{os.pathsep}{os.environ['PATH']}"}
+    with serving([*COMMAND, "--sample-spending"], tmp_path) as output:
+        # The daemon would need the page's fixed port.
+        commands = output.replace("rotator run\n", "rotator run --once\n")
+        assert RUNAWAY_MODEL in run_printed_commands(commands, "To see the sample", tmp_path, env)
 
 
 def test_additions_to_the_generated_configuration_survive_a_restart(

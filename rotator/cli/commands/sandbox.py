@@ -27,13 +27,30 @@ def _port_option(name: str, service: str) -> click.Option:
     )
 
 
+def _list_setup_commands(directory: Path) -> list[str]:
+    """Return the commands that keep a trial's configuration and store inside `directory`."""
+    return [
+        f"  cd {shlex.quote(str(directory))}",
+        '  export ROTATOR_CONFIG="$PWD/config.toml" XDG_DATA_HOME="$PWD"',
+        f'  export {MANAGEMENT_KEY_ENV_VAR}="$(cat ../management-key)"',
+    ]
+
+
 @click.command(
     params=[_port_option("--openrouter-port", "OpenRouter"), _port_option("--vault-port", "Vault")]
 )
 @click.option("--no-vault", is_flag=True, help="Simulate only OpenRouter, and write no files.")
 @click.option("--management-key", metavar="KEY", help="Use this key instead of a random one.")
+@click.option(
+    "--sample-spending", is_flag=True, help="Add 30 keys with a month of made-up spending."
+)
 def sandbox(
-    *, openrouter_port: int, vault_port: int, no_vault: bool, management_key: str | None
+    *,
+    openrouter_port: int,
+    vault_port: int,
+    no_vault: bool,
+    management_key: str | None,
+    sample_spending: bool,
 ) -> int:
     """Simulate OpenRouter and Vault, to try rotator without an account.
 
@@ -44,9 +61,15 @@ def sandbox(
     \b
     Examples:
       rotator sandbox
+      rotator sandbox --sample-spending
       rotator sandbox --openrouter-port 8081 --vault-port 8200
     """
-    from rotator.sandbox.samples import write_sample_config, write_sample_env_file
+    from rotator.sandbox.sample_spending import add_sample_spending
+    from rotator.sandbox.samples import (
+        create_trial_directory,
+        write_sample_config,
+        write_sample_env_file,
+    )
     from rotator.sandbox.server import Sandbox
 
     stopped = threading.Event()
@@ -66,6 +89,8 @@ def sandbox(
             "choose another port"
         )
         return exit_codes.FAILURE
+    if sample_spending:
+        add_sample_spending(services.account, services.management_key)
     with services:
         lines = [
             f"OpenRouter      {services.openrouter_url}",
@@ -76,6 +101,7 @@ def sandbox(
             try:
                 config = write_sample_config(services, folder)
                 env_file = write_sample_env_file(services, folder)
+                monitor = create_trial_directory(folder, "monitor") if sample_spending else None
             except OSError as error:
                 warn(
                     f"cannot write the sample files to {folder}: {error.strerror}; "
@@ -87,9 +113,7 @@ def sandbox(
                 f"Vault token     {services.vault_token}",
                 "",
                 "To rotate the key in a sample .env file, run this in another terminal:",
-                f"  cd {shlex.quote(str(env_file.parent))}",
-                '  export ROTATOR_CONFIG="$PWD/config.toml" XDG_DATA_HOME="$PWD"',
-                f'  export {MANAGEMENT_KEY_ENV_VAR}="$(cat ../management-key)"',
+                *_list_setup_commands(env_file.parent),
                 f"  rotator add {env_file.name} --restart 'echo restarted' --yes \\",
                 f"    --base-url {services.openrouter_url}",
                 "  rotator rotate chatbot",
@@ -101,6 +125,16 @@ def sandbox(
                 "  rotator run --once",
                 "  rotator rotate billing-api",
             ]
+            if monitor is not None:
+                lines += [
+                    "",
+                    "To see the sample spending, and then the status page at http://127.0.0.1:9464/:",
+                    *_list_setup_commands(monitor),
+                    f"  rotator init --monitor --store store --base-url {services.openrouter_url}",
+                    "  rotator spend --by day",
+                    "  rotator spend --by model",
+                    "  rotator run",
+                ]
         for line in (*lines, "", "Serving until Ctrl-C."):
             click.echo(escape_controls(line))  # `echo` would mask the simulated management key
         stopped.wait()
