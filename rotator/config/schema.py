@@ -484,10 +484,19 @@ class HttpConfig(ConfigTable):
     """Serves the status page even if `listen` is not a loopback address. Anyone who can reach the
     port can then view the page.
     """
+    show_account: StrictBool = False
+    """With `page`, also shows the account's unmanaged keys, models and credits to anyone who can
+    reach the port. On a loopback address, the page always shows them.
+    """
     allowances: SecretSource | None = None
     """A reference to the token with which your web application can query
     [a customer's state and spending](customer-signup.md#4-find-out-what-became-of-a-request).
     """
+
+    @property
+    def shows_account(self) -> bool:
+        """Whether a status page is served that shows more of the account than the targets."""
+        return parsers.is_loopback(self.listen.host) or (self.page and self.show_account)
 
 
 class AuditConfig(ConfigTable):

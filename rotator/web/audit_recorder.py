@@ -4,39 +4,43 @@ from __future__ import annotations
 
 import threading
 from collections import Counter, deque
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import datetime
 
+from rotator.adapters.audit import history
 from rotator.core.ledger.edits import PromoteKey
+from rotator.core.ledger.history import HistoryEntry
 from rotator.core.ledger.model import AuditHead
 from rotator.errors import AuditUnavailableError
 from rotator.events import Event, LedgerChange, Phase, Result, Resync
 from rotator.ports import AuditSink, Clock, UnsettledIntent
 from rotator.redaction import redact
 
-MAX_RECENT_EVENTS = 20
-"""How many events are kept for the status page."""
+MAX_RECENT_EVENTS = 200
+"""How many events are kept for the status page. One sentence there summarizes several events."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecordedEvent:
-    """An audit event as the status page shows it.
-
-    Attributes:
-        at: when the event was written, by the local clock.
-        details: a summary of the event's fields, with credentials redacted.
-    """
+    """An audit event, and when it was written by the local clock."""
 
     at: datetime
     event: Event
-    details: str
+
+    def to_record(self) -> history.AuditRecord:
+        """Return the event's fields as the audit trail has them, with credentials redacted."""
+        fields = {
+            name: redact(value) if isinstance(value, str) else value
+            for name, value in asdict(self.event).items()
+        }
+        return {**fields, "event": self.event.name, "ts": self.at.isoformat()}
 
 
 class AuditRecorder:
     """An `AuditSink` that forwards events to another sink, and keeps statistics about them.
 
     Attributes:
-        events: the most recent outcome events, newest first.
+        events: the most recent outcome events other than bookkeeping, newest first.
         steps: the number of finished steps, by event name and result.
         rotations: how many times a ledger recorded a new served key.
         failures: how many events could not be written.
@@ -71,15 +75,22 @@ class AuditRecorder:
 
     def _record_outcome(self, event: Event) -> None:
         """Add an outcome event to the recent events, and update the counters."""
-        recorded = RecordedEvent(self._clock.now(), event, redact(_format_event_details(event)))
         with self._lock:
-            self.events.appendleft(recorded)
+            if not _is_bookkeeping(event):
+                self.events.appendleft(RecordedEvent(self._clock.now(), event))
             if isinstance(event, Resync):
                 self.resync = event
             if event.is_step and event.result is not None:
                 self.steps[event.name, str(event.result)] += 1
             if isinstance(event, LedgerChange) and event.result is Result.DONE:
                 self.rotations += event.change == PromoteKey.audit_name
+
+    def build_history(self) -> list[HistoryEntry]:
+        """Return the recent events in the words of ``rotator history``, newest first."""
+        with self._lock:
+            oldest_first = list(reversed(self.events))
+        entries = history.build_history_entries(event.to_record() for event in oldest_first)
+        return history.merge_related_entries(entries, {})[::-1]
 
     def check(self) -> None:
         """Check that the wrapped sink is writable, and update `failing`."""
@@ -99,9 +110,8 @@ class AuditRecorder:
         return self._sink.unsettled()
 
 
-def _format_event_details(event: Event) -> str:
-    """Return a resync's key counts, or the values of another event's descriptive fields."""
-    if isinstance(event, Resync):
-        return f"{event.keys} keys, {event.orphans} orphans, {event.foreign} foreign"
-    names = ("change", "error", "detail", "command", "mode", "share")
-    return " ".join(str(value) for name in names if (value := getattr(event, name, None)))
+def _is_bookkeeping(event: Event) -> bool:
+    """Return whether the history omits an event. Such events would soon displace all others."""
+    if isinstance(event, LedgerChange) and event.result is Result.DONE:
+        return event.change not in history.REPORTED_LEDGER_CHANGES
+    return isinstance(event, Resync)

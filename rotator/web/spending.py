@@ -1,18 +1,27 @@
-"""The status page's spending panel: the top spenders, and how close they are to their limits."""
+"""The status page's spending panel: the totals, and the largest spenders against their limits."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from heapq import nlargest
 
-from rotator.core.formatting import format_money, format_target_count
+from rotator.core.formatting import format_money, format_target_count, format_time_until
 from rotator.core.reasons import Severity
-from rotator.core.spending.thresholds import BudgetUsage
+from rotator.core.spending.account import AccountSpending, Spender
+from rotator.core.spending.activity import ActivityReport, format_cents
+from rotator.core.spending.credit import CreditBalance
+from rotator.core.spending.usage import SpendAmount
+from rotator.daemon.controller.state import DaemonState
+from rotator.network.sanitize import sanitize_message
 
 MAX_SPENDERS = 8
-"""The maximum number of targets in the panel."""
+"""The maximum number of targets and unmanaged keys in the panel."""
 
+_ROWS_FOR_TODAY = 2
+"""Rows for today's largest spenders, because a new runaway does not lead the month yet."""
+
+_MAX_NAME_CHARS = 60
 _NEAR_LIMIT_FRACTION = 0.9
 _PERIOD_LABELS = {
     "daily": "today",
@@ -23,17 +32,25 @@ _PERIOD_LABELS = {
 
 
 @dataclass(frozen=True, slots=True)
+class SpendingFigure:
+    """One of the large figures above the chart."""
+
+    label: str
+    amount: str
+    notes: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
 class SpenderRow:
-    """One target in the spending panel.
+    """One target or unmanaged key in the spending panel.
 
     Attributes:
-        name: the target's name.
-        severity: how close the target is to its limit, which determines the bar's color.
+        severity: how close the spender is to its limit, which determines the bar's color.
         width: the bar's width, which is the percentage of the limit that is spent.
-        text: the amounts spent and the limit.
+        text: the spending against the limit.
     """
 
-    name: str
+    spender: Spender
     severity: Severity
     width: float
     text: str
@@ -41,43 +58,108 @@ class SpenderRow:
 
 @dataclass(frozen=True, slots=True)
 class SpendingPanel:
-    """The top spenders, and a summary of all targets' spending."""
+    """The account's figures if the page may show them, the largest spenders, and their summary."""
 
+    figures: list[SpendingFigure]
     top: list[SpenderRow]
     text: str
 
 
-def build_spending_panel(usage_by_target: Mapping[str, BudgetUsage]) -> SpendingPanel | None:
-    """Build the spending panel, or return None if no target has any spending to show."""
-    spending = {
-        name: usage
-        for name, usage in usage_by_target.items()
+def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
+    """Build the spending panel, or return None if it would be empty."""
+    account = state.account_spending
+    spenders = [
+        Spender(name, usage, account.today_by_target.get(name, 0.0) if account else None)
+        for name, usage in state.budget_usage.items()
         if usage.spent_this_month or usage.spent_against_limit or usage.uncounted_byok
-    }
-    if not spending:
+    ]
+    figures: list[SpendingFigure] = []
+    if account is not None:
+        spenders += account.unmanaged_keys
+        figures += _iter_totals(account, spenders, state.activity)
+        figures += [_build_credit_figure(state.credit)] if state.credit is not None else []
+    elif not spenders:
         return None
-    top = nlargest(
-        MAX_SPENDERS,
-        spending.items(),
-        key=lambda item: (item[1].spent_this_month + item[1].uncounted_byok, item[0]),
-    )
-    near_limit_count = sum(
-        usage.spent_fraction >= _NEAR_LIMIT_FRACTION for usage in usage_by_target.values()
-    )
-    total = format_money(sum(usage.spent_this_month for usage in usage_by_target.values()))
-    text = f"{total} this month by {format_target_count(len(spending))}."
-    if near_limit_count:
-        verb = "has" if near_limit_count == 1 else "have"
-        text += f" {format_target_count(near_limit_count).capitalize()} {verb} spent 90% of a limit or more."
-    return SpendingPanel([_build_spender_row(name, usage) for name, usage in top], text)
+    rows = [_build_spender_row(spender) for spender in _select_largest(spenders)]
+    return SpendingPanel(figures, rows, _summarize(spenders))
 
 
-def _build_spender_row(name: str, usage: BudgetUsage) -> SpenderRow:
-    """Return one target's row. Its severity and bar width show how much of the limit is spent."""
-    if usage.limit is None:
-        return SpenderRow(
-            name, Severity.OK, 0.0, f"{format_money(usage.spent_this_month)} this month, no limit"
-        )
+def format_spender_name(spender: Spender) -> str:
+    """Return a name to display. A key's name is free text, which may even be a pasted key."""
+    if spender.key_hash is None:
+        return spender.name
+    name = sanitize_message(spender.name) or "(no name)"
+    return name if len(name) <= _MAX_NAME_CHARS else f"{name[:_MAX_NAME_CHARS]}…"
+
+
+def _iter_totals(
+    account: AccountSpending, spenders: Sequence[Spender], activity: ActivityReport | None
+) -> Iterator[SpendingFigure]:
+    leader = max(spenders, key=_get_spent_today, default=None)
+    notes = []
+    if leader is not None and leader.today:
+        notes.append(f"{format_money(leader.today)} by {format_spender_name(leader)}")
+    yield _build_total("Today", account.today, *notes)
+    yield _build_total("This month", account.this_month, f"since 1 {account.observed_at:%B}")
+    if activity is not None:
+        average = format_money(activity.total.credits / len(activity.days))
+        yield _build_total("Last 30 days", activity.total, f"{average} a day")
+
+
+def _build_total(label: str, spent: SpendAmount, *notes: str) -> SpendingFigure:
+    byok = [f"plus {format_money(spent.byok)} BYOK"] if spent.byok else []
+    return SpendingFigure(label, format_cents(spent.credits), [*notes, *byok])
+
+
+def _build_credit_figure(credit: CreditBalance) -> SpendingFigure:
+    notes = []
+    if credit.build_alerts() and not credit.is_exhausted:
+        notes.append(f"run out {format_time_until(credit.runs_out_at, credit.observed_at)}")
+    return SpendingFigure("Credits left", format_cents(max(0.0, credit.remaining)), notes)
+
+
+def _get_spent_today(spender: Spender) -> float:
+    return spender.today or 0.0
+
+
+def _rank_by_month(spender: Spender) -> tuple[float, str]:
+    return spender.budget.spent_this_month + spender.budget.uncounted_byok, spender.name
+
+
+def _select_largest(spenders: Sequence[Spender]) -> list[Spender]:
+    """Return the largest spenders of today and of this month, ordered by the month."""
+    of_today = nlargest(_ROWS_FOR_TODAY, filter(_get_spent_today, spenders), key=_get_spent_today)
+    of_month = nlargest(MAX_SPENDERS, spenders, key=_rank_by_month)
+    selected = list(dict.fromkeys(of_today + of_month))[:MAX_SPENDERS]
+    return sorted(selected, key=_rank_by_month, reverse=True)
+
+
+def _summarize(spenders: Sequence[Spender]) -> str:
+    """Return the total of all spenders, and how many of them are close to a limit."""
+    total = format_money(sum(spender.budget.spent_this_month for spender in spenders))
+    text = f"{total} this month by {_format_count(spenders)}."
+    near_limit = [
+        spender for spender in spenders if spender.budget.spent_fraction >= _NEAR_LIMIT_FRACTION
+    ]
+    if near_limit:
+        verb = "has" if len(near_limit) == 1 else "have"
+        text += f" {_format_count(near_limit).capitalize()} {verb} spent 90% of a limit or more."
+    return text
+
+
+def _format_count(spenders: Sequence[Spender]) -> str:
+    """Return a phrase such as ``3 targets and one unmanaged key``."""
+    key_count = sum(spender.key_hash is not None for spender in spenders)
+    target_count = len(spenders) - key_count
+    parts = [format_target_count(target_count)] if target_count else []
+    if key_count:
+        parts.append("one unmanaged key" if key_count == 1 else f"{key_count:,} unmanaged keys")
+    return " and ".join(parts)
+
+
+def _build_spender_row(spender: Spender) -> SpenderRow:
+    """Return one row. Its severity and bar width show how much of the limit is spent."""
+    usage = spender.budget
     severity = (
         Severity.ERROR
         if usage.spent_fraction >= 1
@@ -85,9 +167,12 @@ def _build_spender_row(name: str, usage: BudgetUsage) -> SpenderRow:
         if usage.spent_fraction >= _NEAR_LIMIT_FRACTION
         else Severity.OK
     )
-    text = f"{format_money(usage.spent_against_limit)} of {format_money(usage.limit)} {_PERIOD_LABELS[usage.reset]}"
-    if usage.reset != "monthly":
-        text = f"{format_money(usage.spent_this_month)} this month, {text}"
-    if usage.uncounted_byok:
-        text += f", and {format_money(usage.uncounted_byok)} through BYOK, which the limit does not count"
-    return SpenderRow(name, severity, round(100 * min(1.0, usage.spent_fraction), 2), text)
+    text = "no limit"
+    if usage.limit is not None:
+        spent = (
+            f"{usage.spent_fraction:.0%}"
+            if usage.limit
+            else format_money(usage.spent_against_limit)
+        )
+        text = f"{spent} of {format_money(usage.limit)} {_PERIOD_LABELS[usage.reset]}"
+    return SpenderRow(spender, severity, round(100 * min(1.0, usage.spent_fraction), 2), text)

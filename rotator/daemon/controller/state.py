@@ -11,6 +11,8 @@ from rotator.config import Config
 from rotator.core.formatting import format_target_count
 from rotator.core.model.alerts import AlertSet
 from rotator.core.model.health import Attempt
+from rotator.core.spending.account import AccountSpending
+from rotator.core.spending.activity import ActivityReport
 from rotator.core.spending.credit import CreditBalance
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.target_registry import TargetRegistry
@@ -73,6 +75,10 @@ class DaemonState:
         key_expires_at: when the management key expires, or None for never or unknown (resync job).
         credit: the account's remaining credits, or None if they are unknown or none were bought
             (liveness job).
+        account_spending: the whole account's spending, or None unless the status page may show it
+            (listing and resync jobs).
+        activity: the account's last known spending by day and model, or None (activity job).
+        activity_error: why the last request for the activity failed, or None (activity job).
         spend_anomalies: a description of unusually high spending, by target name (liveness job).
         key_alerts: the alerts about unmanaged and exempt keys, by subject (listing and resync jobs;
             a lost update is repeated by the next listing).
@@ -110,6 +116,9 @@ class DaemonState:
     needs_restart: bool = field(default=False, kw_only=True)
     key_expires_at: datetime | None = None
     credit: CreditBalance | None = None
+    account_spending: AccountSpending | None = field(default=None, kw_only=True)
+    activity: ActivityReport | None = field(default=None, kw_only=True)
+    activity_error: str | None = field(default=None, kw_only=True)
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     key_alerts: Mapping[str, AlertSet] = field(default_factory=dict)
     customer_lists: tuple[CustomerList, ...] = ()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from types import SimpleNamespace
@@ -78,6 +79,7 @@ class Sample:
         hanging: bool = False,
         paused: float = 0.0,
         instance: str = "prod",
+        warn_unmanaged_keys: bool = False,
         **overrides: Any,
     ) -> DaemonState:
         """Build the state of a daemon that has been running these targets for nine days."""
@@ -91,7 +93,8 @@ class Sample:
             daemon=daemon,
             backend=backend,
             store=None,
-            openrouter=SimpleNamespace(warn_unmanaged_keys=False),
+            groups=(),
+            openrouter=SimpleNamespace(warn_unmanaged_keys=warn_unmanaged_keys),
         )
         registry, watchdog, rate_limiter = (
             TargetRegistry(targets),
@@ -286,7 +289,9 @@ class Sink:
 
 def sample_recorder(clock: FakeClock, sink: Sink | None = None) -> AuditRecorder:
     """Return an audit recorder that has recorded a typical day's events."""
-    recorder = AuditRecorder(sink or Sink(), clock)
+    ticks = itertools.count()  # The history is sorted by time, so each event needs its own.
+    ticking = SimpleNamespace(now=lambda: clock.now() + timedelta(microseconds=next(ticks)))
+    recorder = AuditRecorder(sink or Sink(), ticking)
     success_fields: Any = {"phase": Phase.OUTCOME, "result": Result.DONE}
     start = ProcessStart(
         op="a/start", version="1.0.0", holder="rotator-7f9c-1-5d2a0c9e", mode="run",
@@ -301,23 +306,34 @@ def sample_recorder(clock: FakeClock, sink: Sink | None = None) -> AuditRecorder
         key_fields: Any = {"target": name, "key_hash": key, "reason": "every"}
         recorder.append(
             LedgerChange(
-                op="c/claim", change="claim", base_version=4, **key_fields, **success_fields
+                op=f"{number}/claim", change="claim", base_version=4, **key_fields, **success_fields
             )
         )
-        recorder.append(KeyCreate(op="c/mint", key_name="prod", **key_fields, **success_fields))
+        recorder.append(
+            KeyCreate(op=f"{number}/mint", key_name="prod", **key_fields, **success_fields)
+        )
         recorder.append(
             SecretPublish(
-                op="c/p", path="secret/a", field="K", base_version=3, **key_fields, **success_fields
+                op=f"{number}/publish",
+                path="secret/a",
+                field="K",
+                base_version=3,
+                **key_fields,
+                **success_fields,
             )
         )
         recorder.append(
             LedgerChange(
-                op="c/pr", change="promote", base_version=5, **key_fields, **success_fields
+                op=f"{number}/promote",
+                change="promote",
+                base_version=5,
+                **key_fields,
+                **success_fields,
             )
         )
     recorder.append(
         KeyDisable(
-            op="d/d", phase=Phase.OUTCOME, result=Result.FAILED, target=name_of(1),
+            op="d/disable", phase=Phase.OUTCOME, result=Result.FAILED, target=name_of(1),
             key_hash=digest("x"), error="503 from OpenRouter",
         )
     )  # fmt: skip

@@ -380,11 +380,14 @@ def test_the_page_refreshes_itself_with_the_same_query(clock: FakeClock) -> None
     assert [element.attributes["content"] for element in refresh] == ["30"]
 
 
-def test_the_last_audit_events_are_shown_the_newest_first(clock: FakeClock) -> None:
+def test_recent_events_have_the_sentences_of_history_the_newest_first(clock: FakeClock) -> None:
     page = render_page(fleet(3), clock)
     events = page.one("ol", "events")
-    assert events.text.startswith("12:00:00 target.attention found")
-    assert events.text.endswith("process.start done run")
+    assert events.text.startswith(f"10 Jun 12:00 billing-api {Reason.FOREIGN_VALUE.meaning[:20]}")
+    assert "search-api an old key could not be disabled: 503 from OpenRouter" in events.text
+    assert events.text.count("replaced on schedule") == 3
+    assert events.text.endswith("rotator run started")
+    assert "ledger" not in events.text
 
 
 def test_what_looks_like_a_credential_in_an_event_is_masked(clock: FakeClock) -> None:
@@ -397,7 +400,7 @@ def test_what_looks_like_a_credential_in_an_event_is_masked(clock: FakeClock) ->
             detail="got sk-or-v1-0123456789abcdef0123456789abcdef",
         )
     )  # fmt: skip
-    assert recorder.events[0].details == "got sk-or-***"
+    assert recorder.build_history()[0].sentence == "got sk-or-***"
 
 
 def test_the_style_sheet_knows_both_schemes_and_its_name_follows_its_content() -> None:
@@ -474,12 +477,12 @@ def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
     }
     page = render_page(fleet(3), clock, budget_usage=uses)
     assert [element.text for element in page.all("a", "name")][:3] == ["spent", "near", "free"]
-    amounts = [element.text for element in page.all("span", "spent")]
+    amounts = [element.text for element in page.all("li", "spender")]
     assert len(amounts) == 8
     assert amounts[:3] == [
-        "$50 this month, $20 of $20 today",
-        "$40 this month, $36.40 of $40 this week",
-        "$30.50 this month, no limit",
+        "spent $50.00 this month 100% of $20 today",
+        "near $40.00 this month 91% of $40 this week",
+        "free $30.50 this month no limit",
     ]
     summary = "$220.50 this month by 10,003 targets. 2 targets have spent 90% of a limit or more."
     assert summary in [element.text for element in page.all("p", "filter")]

@@ -1,0 +1,115 @@
+"""What the whole account has spent today and this month, according to its key listings."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.spending.anomalies import describe_key_anomaly
+from rotator.core.spending.thresholds import BudgetUsage
+from rotator.core.spending.unmanaged import UnmanagedKey, find_unmanaged_keys
+from rotator.core.spending.usage import SpendAmount, UsageSnapshot, is_near_daily_reset
+
+
+@dataclass(frozen=True, slots=True)
+class Spender:
+    """A target or an unmanaged key, with its spending.
+
+    Attributes:
+        today: the credits spent today, or None if that is unknown.
+        key_hash: an unmanaged key's hash, or None for a target.
+        workspace: an unmanaged key's workspace.
+        problem: why an unmanaged key needs attention, as the rest of a sentence about it, or "".
+    """
+
+    name: str
+    budget: BudgetUsage
+    today: float | None
+    key_hash: str | None = None
+    workspace: str | None = None
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class AccountSpending:
+    """The account's current spending. The totals include deleted keys, as `rotator spend` does.
+
+    Attributes:
+        today_by_target: the credits that each target has spent today.
+        unmanaged_keys: the unmanaged keys that have spent something this month.
+        key_counts: the number of keys in each workspace.
+    """
+
+    observed_at: datetime
+    today: SpendAmount
+    this_month: SpendAmount
+    today_by_target: Mapping[str, float]
+    unmanaged_keys: tuple[Spender, ...]
+    key_counts: Mapping[str | None, int]
+
+    def with_unlisted_workspaces(self, earlier: AccountSpending) -> AccountSpending:
+        """Return a copy with the keys of the workspaces that only an earlier listing covered."""
+        keys = [key for key in earlier.unmanaged_keys if key.workspace not in self.key_counts]
+        if earlier.observed_at.month != self.observed_at.month:
+            keys = []
+        elif earlier.observed_at.day != self.observed_at.day:
+            keys = [replace(key, today=None, problem="") for key in keys]
+        return replace(
+            self,
+            unmanaged_keys=(*self.unmanaged_keys, *keys),
+            key_counts={**earlier.key_counts, **self.key_counts},
+        )
+
+
+def summarize_account(
+    keys: Collection[IssuedKey], usage: UsageSnapshot, targets: Collection[str]
+) -> AccountSpending:
+    """Return the account's spending, from a listing and the usage as of that listing."""
+    today = this_month = SpendAmount()
+    today_by_target = {}
+    for name in usage.targets:
+        spent = usage.get_target_spending(name)
+        today += SpendAmount(spent.credits.daily or 0.0, spent.byok.daily or 0.0)
+        this_month += SpendAmount(spent.credits.monthly or 0.0, spent.byok.monthly or 0.0)
+        today_by_target[name] = spent.credits.daily or 0.0
+    spending = (key for key in keys if key.credits.monthly or key.byok.monthly)
+    unmanaged = find_unmanaged_keys(spending, usage, targets)
+    return AccountSpending(
+        observed_at=usage.observed_at,
+        today=today,
+        this_month=this_month,
+        today_by_target=today_by_target,
+        unmanaged_keys=tuple(_build_spender(key, usage.observed_at) for key in unmanaged),
+        key_counts=Counter(key.workspace_id for key in keys),
+    )
+
+
+def _build_spender(unmanaged: UnmanagedKey, now: datetime) -> Spender:
+    key = unmanaged.key
+    byok = key.byok.monthly if key.limit is None else key.byok.get_period_amount(key.limit_reset)
+    counts_byok = key.limit is not None and key.include_byok_in_limit
+    budget = BudgetUsage(
+        spent_this_month=key.credits.monthly or 0.0,
+        spent_against_limit=unmanaged.allowance.spent if unmanaged.allowance else 0.0,
+        limit=key.limit,
+        reset=key.limit_reset,
+        uncounted_byok=0.0 if counts_byok else byok or 0.0,
+        is_exhausted=key.is_limit_exhausted,
+    )
+    problem = _describe_problem(key, now)
+    return Spender(key.name, budget, key.credits.daily, key.hash, key.workspace_id, problem)
+
+
+def _describe_problem(key: IssuedKey, now: datetime) -> str:
+    """Return a working key's problem, or "". A key with a marker is its installation's concern."""
+    if find_invalid_reason(key, now) is not None or parse_marker(key.name) is not None:
+        return ""
+    if key.limit and key.is_limit_exhausted:  # A limit of 0 is deliberate.
+        return "has reached its limit, so its paid requests are rejected"
+    if key.limit is None and not is_near_daily_reset(now):
+        return describe_key_anomaly(key, now)
+    return ""

@@ -1,0 +1,47 @@
+"""The daemon's view of an account that has the sandbox's sample spending."""
+
+from __future__ import annotations
+
+import random
+
+from rotator.adapters.openrouter.activity import parse_activity
+from rotator.adapters.openrouter.errors import OpenRouterResponse
+from rotator.adapters.openrouter.keys import KeyParser
+from rotator.core.spending.account import summarize_account
+from rotator.core.spending.accounting import advance_usage
+from rotator.core.spending.activity import build_activity_report
+from rotator.core.spending.credit import CreditBalance
+from rotator.core.spending.thresholds import BudgetUsage
+from rotator.sandbox.openrouter import OpenRouterAccount
+from rotator.sandbox.sample_spending import add_sample_spending
+from tests.unit.core.builders import NOW
+
+
+def spending_state(targets=(), now=NOW):
+    """Return the options for `Sample.state`. Up to three `targets` get one of the sample's keys."""
+    account = OpenRouterAccount(now=lambda: now, rng=random.Random(0))
+    management_key = account.add_management_key()
+    add_sample_spending(account, management_key)
+    bearer = f"Bearer {management_key}"
+
+    def respond(endpoint, argument):
+        return OpenRouterResponse(200, {}, endpoint(bearer, argument), is_complete=True)
+
+    hashes = {key["name"]: key["hash"] for key in account.list_keys(bearer, {})["data"]}
+    keys = {
+        hash_: KeyParser().parse_key_response(respond(account.get_key, hash_), hash_)
+        for hash_ in hashes.values()
+    }
+    names = zip(targets, ("chat-backend", "code-review", "translations"), strict=False)
+    served = {target: keys[hashes[name]] for target, name in names}
+    usage = advance_usage(None, now, keys, {}, {name: [key.hash] for name, key in served.items()})
+    credit = account.credits(bearer)["data"]
+    return {
+        "account_spending": summarize_account(keys.values(), usage, served),
+        "activity": build_activity_report(parse_activity(respond(account.activity, {})), now),
+        "credit": CreditBalance(now, credit["total_credits"] - credit["total_usage"]),
+        "budget_usage": {
+            name: BudgetUsage(key.credits.monthly, key.credits.monthly, key.limit, key.limit_reset)
+            for name, key in served.items()
+        },
+    }

@@ -1,0 +1,119 @@
+"""The status page's spending panel and chart."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from rotator.core.spending.account import Spender
+from rotator.core.spending.activity import ActivityRow, build_activity_report, list_activity_days
+from rotator.core.spending.thresholds import BudgetUsage
+from rotator.core.spending.usage import SpendAmount
+from rotator.sandbox.sample_spending import RUNAWAY_KEY, RUNAWAY_MODEL
+from rotator.web.activity_chart import build_activity_chart
+from rotator.web.app import WebRequest
+from tests.support.fakes.clock import FakeClock
+from tests.unit.core.builders import DAY, NOW
+from tests.unit.web.html import Page
+from tests.unit.web.samples import app, fleet
+from tests.unit.web.spending_samples import spending_state
+
+
+def render(state, query="", sample=None):
+    web = app(sample or fleet(0), FakeClock(NOW), warn_unmanaged_keys=True, **state)
+    response = web.respond(WebRequest("GET", "/", query, "localhost"))
+    page = Page(response.body.decode())
+    assert (response.status, page.errors) == (200, [])
+    return page
+
+
+def report_of(amounts_by_model):
+    rows = (
+        ActivityRow(day, model, SpendAmount(amount))
+        for model, amounts in amounts_by_model.items()
+        for day, amount in zip(list_activity_days(NOW), amounts, strict=True)
+    )
+    return build_activity_report(rows, NOW)
+
+
+def with_keys(keys, **more):
+    state = spending_state()
+    account = replace(state["account_spending"], unmanaged_keys=tuple(keys))
+    return state | {"account_spending": account} | more
+
+
+@pytest.mark.parametrize(("now", "start"), [(NOW, "6 Jun"), (NOW - 9 * DAY, "28 May")])
+def test_the_page_shows_the_runaway_key_its_first_day_and_its_model(now, start):
+    page = render(spending_state(now=now))
+    assert page.one("h1").text == "Monitoring 30 keys"
+    assert "fine" in page.one("section", "verdict").classes
+    assert "“support-bot” has reached its limit" in page.one("section", "notice").text
+    assert page.all("li", "spender")[0].text.startswith(RUNAWAY_KEY)
+    assert f"by {RUNAWAY_KEY}" in page.one("dl", "figures").text
+    assert page.one("p", "surge").text.startswith(RUNAWAY_MODEL)
+    assert f"a day since {start}" in page.one("p", "surge").text
+
+
+def test_monitoring_is_not_healthy_unless_the_keys_were_listed():
+    for state in ({"resynced_at": None}, {"resync_error": "timeout"}):
+        assert "fine" not in render(state).one("section", "verdict").classes
+
+
+def test_spending_comes_after_problems_and_before_healthy_targets():
+    page = render(spending_state(), sample=fleet(5, bad=1))
+    titles = [title.text.split()[0] for title in page.all("h2", "section")]
+    assert titles == ["Needs", "Spending", "Other", "Recent"]
+
+
+def test_the_figures_of_the_chart_are_available_as_a_table():
+    state = with_keys([], activity=report_of({f"m{cost}": [cost] * 30 for cost in range(1, 8)}))
+    (link,) = (link for link in render(state).all("a") if link.text == "Show as a table")
+    header, *days = render(state, link.attributes["href"].partition("?")[2]).all("tr")
+    assert header.text == "Day Credits m7 m6 m5 m4 m3 2 other models BYOK"
+    assert days[0].text == "9 Jun $28.00 $7.00 $6.00 $5.00 $4.00 $3.00 $3.00 $0.00"
+    assert len(days) == 30
+
+
+@pytest.mark.parametrize(
+    ("amounts", "text"),
+    [
+        ([2] * 27 + [50] * 3, "has cost $50 a day since 7 Jun, up from $2 a day."),
+        ([2] * 25 + [50] * 3 + [0] * 2, "cost $50 a day from 5 Jun to 7 Jun, up from $2 a day."),
+        ([0] * 29 + [50], "cost $50 on 9 Jun, up from $0 a day."),
+        ([0] * 29 + [5], None),
+        (([1] * 6 + [90]) * 4 + [1, 1], None),
+        (range(100, 400, 10), None),
+    ],
+    ids=["ongoing", "stopped", "one day", "cheap", "weekly job", "steady growth"],
+)
+def test_only_a_jump_is_pointed_out(amounts, text):
+    surge = build_activity_chart(report_of({"a": amounts})).surge
+    assert (surge and surge.text) == text
+
+
+@pytest.mark.parametrize("amount", [-5, 1e-9, 0.07, 400, 9e11])
+def test_the_bars_stay_inside_the_plot(amount):
+    chart = build_activity_chart(report_of({"a": [amount] * 30, "b": [-amount / 2] * 30}))
+    assert 2 <= len(chart.gridlines) <= 5
+    assert all(0 <= part.y <= part.y + part.height <= 100.01 for part in chart.days[0].segments)
+
+
+def test_names_of_keys_and_models_stay_text():
+    name = '"></title><script>`rotator uninstall`'
+    key = Spender(f"sk-or-v1-{'a' * 64} {name}", BudgetUsage(1), 1, "0" * 64, problem="is odd")
+    page = render(with_keys([key], activity=report_of({name: [1] * 29 + [99]})), "table=1")
+    assert not page.all("script")
+    assert "rotator uninstall" not in [code.text for code in page.all("code")]
+    assert page.one("span", "name").text == f"sk-or-*** {name}"
+    assert name in page.one("div", "models").text
+
+
+def test_a_large_account_has_a_small_page_that_shows_a_runaway_on_its_first_day():
+    usual = Spender("<" * 256, BudgetUsage(500, 500, 500, "monthly"), 20, problem="is at its limit")
+    keys = [replace(usual, key_hash=f"{number:064}") for number in range(10_000)]
+    keys.append(Spender("runaway", BudgetUsage(90), 90, "f" * 64))
+    activity = report_of({f"{number:<<256}": [1] * 30 for number in range(100)})
+    page = render(with_keys(keys, activity=activity), "table=1")
+    assert len(page.source.encode()) < 200_000
+    assert page.all("li", "spender")[-1].text.startswith("runaway")
