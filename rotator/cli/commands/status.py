@@ -34,6 +34,7 @@ from rotator.core.formatting import (
     format_timestamp,
     pluralize,
 )
+from rotator.core.keys.unaccounted import UnaccountedReport
 from rotator.core.model.incidents import Incident
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
@@ -93,6 +94,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
                 "last_run": last_run and last_run.to_json(),
                 "stopped_schedule": report.stopped_schedule and str(report.stopped_schedule),
                 "credit": credit,
+                **_unaccounted_to_json(report.unaccounted),
             }
         )
     else:
@@ -111,6 +113,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
                 warning_count = pluralize(len(config.warnings), "configuration warning")
                 echo(f"{warning_count}: run `rotator check --offline` for details")
             print_last_run(config, report)
+        _print_unaccounted(report.unaccounted, show_all=everything)
         _print_incidents(report, show_all=everything)
         report_row_errors(report.rows)
     return status_exit_code(report)
@@ -130,6 +133,41 @@ def _print_named_targets(config: Config, report: StatusReport, *, show_all: bool
             config.locate_file(view.target.secret.path),
             show_all=show_all,
         )
+
+
+def _print_unaccounted(report: UnaccountedReport, *, show_all: bool) -> None:
+    """Print the keys that rotator does not manage, and what the Vault policy lacks for them."""
+    if report.groups or report.gaps:
+        echo()
+    for line in report.summarize(show_all=show_all):
+        echo(line, indent=4)
+    if lines := report.list_policy_lines(show_all=show_all):
+        echo("Unless another configuration has these targets, add to rotator's Vault policy:")
+    for line in lines:
+        echo(line, wrap=False)
+
+
+def _unaccounted_to_json(report: UnaccountedReport) -> dict[str, Any]:
+    """Return the part of the JSON document about keys that rotator does not manage.
+
+    Fields of status:
+        unaccounted_keys: the [unaccounted keys](operations.md#unaccounted-keys). Each entry has
+            `hashes`, `target`, `detail`, the missing `policy_lines`, and a `cause`: `in_file`,
+            `ledger_missing`, `ledger_unreadable` or `policy_incomplete`
+        unaccounted_errors: why the search for those keys is incomplete. If there is an
+            `openrouter_error`, nothing was searched
+    """
+    groups = [
+        {
+            "hashes": list(group.hashes),
+            "target": group.target,
+            "cause": str(group.cause),
+            "detail": group.detail,
+            "policy_lines": list(group.policy_lines),
+        }
+        for group in report.groups
+    ]
+    return {"unaccounted_keys": groups, "unaccounted_errors": list(report.gaps)}
 
 
 def _print_incidents(report: StatusReport, *, show_all: bool) -> None:

@@ -31,6 +31,7 @@ from rotator.services.add.config_file import (
 from rotator.services.add.model import AddRefusedError
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.policy_lines import list_policy_lines, require_policy_lines
 from rotator.services.common.selection import resolve_targets
 from rotator.services.remove.config_edit import ConfigRemoval, remove_from_config
 from rotator.services.remove.files import (
@@ -82,6 +83,7 @@ class RemovePlan:
         config, text: the configuration before the edit.
         edited, edited_text: the configuration after the edit.
         last_run: when rotator last ran, or None if no run is known.
+        policy_lines: what the Vault policy must keep until the removed targets' old keys are gone.
     """
 
     config: Config = field(compare=False)
@@ -91,6 +93,7 @@ class RemovePlan:
     targets: tuple[TargetRemoval, ...] = ()
     files: tuple[FileRemoval, ...] = ()
     last_run: LastRun | None = field(default=None, compare=False)
+    policy_lines: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def changes_config(self) -> bool:
@@ -117,6 +120,8 @@ def plan_removal(loaded: Config, subject: str, caller: Caller, *, revoke: bool) 
             if not plan.changes_config:
                 resolve_targets(config, config.targets, names)  # raises, and suggests a name
             return plan
+        for target in targets:
+            require_policy_lines(runtime, target)
         context, _ = runtime.load_targets(context)
         snapshots = {target.name: _observe(context, target) for target in targets}
         account = fetch_keys_by_hash(runtime.issuer, caller.warn)
@@ -132,6 +137,11 @@ def plan_removal(loaded: Config, subject: str, caller: Caller, *, revoke: bool) 
                 for removal in plan.files
             ),
             last_run=last_run,
+            policy_lines=tuple(
+                line
+                for removal in plan.targets
+                for line in list_policy_lines(runtime, snapshots[removal.name].target)
+            ),
         )
 
 

@@ -7,6 +7,7 @@ where the failed one stopped.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from rotator.config import Config
 from rotator.core.ledger import edits
@@ -27,6 +28,7 @@ from rotator.services.add.config_file import (
 )
 from rotator.services.common.connection import Caller, current_operator, open_runtime
 from rotator.services.common.operation_runner import warn_about_propagation
+from rotator.services.common.unaccounted_keys import warn_about_unaccounted_keys
 from rotator.services.remove.files import FileRemoval
 from rotator.services.remove.keys import KeyFate
 from rotator.services.remove.plan import RemovePlan, TargetRemoval, plan_removal
@@ -111,6 +113,10 @@ def _settle_keys(config: Config, removal: TargetRemoval, caller: Caller, *, revo
         keeps_hold = removal.is_held and not revoke
         edit_ledger(context, target, RecordRemoval(kept, disabled, context.clock.now(), keeps_hold))
         warn_about_propagation(context, caller)
+        if revoke:
+            context, _ = runtime.load_targets(context)
+            removed = () if target.is_configured else (replace(target, files=removal.files),)
+            warn_about_unaccounted_keys(runtime, context, caller, removed)
 
 
 def _write_config(plan: RemovePlan) -> None:

@@ -28,6 +28,7 @@ from rotator.services.common.selection import (
     resolve_targets,
     validate_target_names,
 )
+from rotator.services.common.unaccounted_keys import search_unaccounted_keys
 from rotator.services.status.customers import (
     find_customer_settings,
     has_few_customers,
@@ -173,6 +174,10 @@ def _build_status_report(
     else:
         report = observe_targets(context, config, targets, names)
     report = replace(report, question=runtime.question(context, report.listing))
+    if not request.preview and report.openrouter_error is None:
+        reported = (row.target for row in report.rows if row.error is None)
+        unaccounted = search_unaccounted_keys(runtime, context, reported, report.listing)
+        report = replace(report, unaccounted=unaccounted)
     if names:
         return replace(report, customer_settings=find_customer_settings(runtime, names))
     report = summarize_customers(runtime, context, report, warn, observes_all=observes_all)

@@ -8,6 +8,7 @@ from datetime import datetime
 
 from rotator.core.customers.settings import Customer
 from rotator.core.keys.attachments import Attachment
+from rotator.core.keys.unaccounted import UnaccountedReport
 from rotator.core.model.actions import Plan
 from rotator.core.model.incidents import Incident
 from rotator.core.model.liveness import LastRun, RunDescription
@@ -102,6 +103,7 @@ class StatusReport:
         failed_reads: in `check`, the failed reads that would stop a routine rotation.
         stopped_schedule: in `status`, a warning that steps are late because the daemon or the
             schedule has stopped, or None.
+        unaccounted: in `status`, the keys near a target that rotator does not manage.
     """
 
     rows: list[StatusRow]
@@ -123,6 +125,7 @@ class StatusReport:
     named_rows: tuple[StatusRow, ...] = ()
     failed_reads: tuple[ServiceError, ...] = ()
     stopped_schedule: Problem | None = None
+    unaccounted: UnaccountedReport = field(default_factory=UnaccountedReport, kw_only=True)
 
     def throttled_until(self) -> datetime | None:
         """Return when the last target that got an HTTP 429 will retry, or None if none waits."""

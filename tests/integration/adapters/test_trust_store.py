@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from rotator.adapters.clock import SystemClock
+from rotator.adapters.openrouter.issuer import OpenRouterIssuer, OpenRouterSettings
 from rotator.adapters.vault import VaultClient, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import TransientError
@@ -41,3 +42,13 @@ def test_the_vault_client_reads_a_changed_trust_store(server, trust_store: Path)
             client.check()
         trust_store.write_bytes(CERTIFICATE.read_bytes())
         assert client.check().version == "1.21"
+
+
+def test_the_openrouter_client_reads_a_changed_trust_store(server, trust_store: Path) -> None:
+    server.will(send_response(200, {"data": []}))
+    settings = OpenRouterSettings(base_url=server.url)
+    with closing(OpenRouterIssuer(settings, lambda: Secret("unused"), SystemClock())) as issuer:
+        with pytest.raises(TransientError, match="certificate verification failed"):
+            issuer.list_keys(None)
+        trust_store.write_bytes(CERTIFICATE.read_bytes())
+        assert issuer.list_keys(None) == ()

@@ -1,0 +1,68 @@
+"""`status` and the commands that revoke name other working keys in a target's files."""
+
+from __future__ import annotations
+
+import json
+from unittest.mock import patch
+
+import pytest
+
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.stand import FIELD
+
+pytestmark = pytest.mark.usefixtures("fixed_date", "instant_sleep")
+
+
+def append(user, key, prefix=""):
+    user.env.write_text(f"{user.env.read_text()}{prefix}{FIELD}={key}\n")
+    return user.hash(key)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "status",
+        "status billing",
+        "leaked --yes",
+        "rotate billing --compromised --yes",
+        "remove billing --revoke --yes",
+    ],
+)
+def test_an_appended_key_is_named_and_keeps_working(user, command):
+    user.add(user.env)
+    appended = append(user, user.create_key("pasted"))
+    with patch("rotator.cli.commands.leaked.command.read_input", user.key.encode):
+        output = user.run(*command.split())
+    assert f"{appended[:12]}: enabled and in {user.env}" in output
+    assert user.account.works(appended)
+
+
+@pytest.mark.parametrize("names", [(), ("billing",)])
+def test_only_working_keys_without_an_owner_are_named(user, names):
+    user.add(user.env)
+    owned = user.create_key("search")
+    user.add(user.write("search/.env", f"{FIELD}={owned}\n"))
+    append(user, owned, "SEARCH_")
+    append(user, f"sk-or-v1-{'0' * 64}", "OTHER_ACCOUNT_")
+    user.account.set_disabled(append(user, user.create_key(), "DISABLED_"), disabled=True)
+    user.create_key("in no file")
+    commented = append(user, user.create_key(), "# ")
+    status = json.loads(user.run("status", *names, "--json"))
+    assert [group["hashes"] for group in status["unaccounted_keys"]] == [[commented]]
+    assert status["unaccounted_errors"] == []
+
+
+def test_the_summary_of_many_keys_is_short(user):
+    user.add(user.env)
+    hashes = [append(user, user.create_key())[:12] for _ in range(8)]
+    assert "and 3 more: enabled" in user.run("status")
+    assert ", ".join(sorted(hashes)) in user.run("status", "--all")
+
+
+def test_a_failed_search_is_reported_and_does_not_fail_the_emergency(user):
+    user.add(user.env)
+    outage = Fault(kind=FaultKind.ERROR, status=500, path="*/workspaces", count=None)
+    user.stand.sandbox.faults.add(outage)
+    output = user.run("rotate", "billing", "--compromised", "--yes")
+    assert "The search for unaccounted keys is incomplete" in output
+    assert not user.account.works(user.hash(user.key))
