@@ -91,7 +91,7 @@ def find_current_spend_anomalies(context: Context) -> dict[str, str]:
     total_anomalies = find_spend_anomalies(usage, last_month)
     byok_anomalies = find_spend_anomalies(usage, last_month, only_byok=True)
     index = context.fleet.index
-    # After a rename, the served key's spending counts for the former name until the next rotation.
+    # After a rename by 0.7.0, the served key counts for the former name until the next rotation.
     former_names = {
         name: owner for name, owner in usage.attributed_to.items() if not index.find_target(owner)
     }

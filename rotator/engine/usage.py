@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 
@@ -30,10 +31,11 @@ from rotator.core.spending.usage import (
 )
 from rotator.core.target import Target
 from rotator.engine.context import Context, ledger_document_name, log
+from rotator.engine.observation.former_names import find_current_names, may_be_renamed
 from rotator.engine.observation.key_listing import AccountListing, list_account_keys
 from rotator.engine.observation.key_watch import compute_budget_usages
 from rotator.engine.observation.ledgers import parse_ledger_record
-from rotator.engine.observation.observe import build_ledger_only_snapshot
+from rotator.engine.observation.observe import build_ledger_only_snapshot, observe
 from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
 from rotator.engine.storage.usage_reports import (
     CURRENT_REPORT_NAME,
@@ -96,6 +98,14 @@ def _advance_usage_with_listing(
     )
 
 
+def _find_renames(
+    context: Context, previous: UsageSnapshot | None, account: AccountListing
+) -> dict[str, str]:
+    """Return the current name for each former name that has spending or is in a key's marker."""
+    names = {*(previous.targets if previous else ()), *account.keys_by_target}
+    return find_current_names(context, sorted(names - {UNMANAGED_KEYS_TARGET}))
+
+
 def _index_ledgers_by_target(
     snapshots: Iterable[Snapshot], account: AccountListing
 ) -> Mapping[str, Ledger]:
@@ -147,9 +157,11 @@ def save_usage(
             if previous is not None and previous.observed_at > account.started_at:
                 # The known usage is newer than this listing.
                 return
+            renames = _find_renames(context, previous, account)
+            previous = previous and previous.with_renames(renames)
             current = _advance_usage_with_listing(
                 previous, _index_ledgers_by_target(observed, account), account
-            )
+            ).with_renames(renames)
             if previous is not None:
                 # Before the usage is overwritten, so that a crash in between cannot lose a period.
                 _save_closed_periods(context, previous, current)
@@ -281,6 +293,9 @@ def collect_current_usage(
     ledgers: dict[str, Ledger] = {}
     snapshots: list[Snapshot] = []
     missing: dict[str, Finding] = {}
+    renames: dict[str, str] = {}
+    with suppress(ServiceError):  # a former name is then reported separately
+        renames |= _find_renames(context, previous, account)
 
     def read_ledger(name: str) -> None:
         try:
@@ -289,6 +304,12 @@ def collect_current_usage(
             missing[name] = Finding(Reason(error.reason), str(error))
             return
         observed_ledger = parse_ledger_record(record)
+        if name in configured and may_be_renamed(configured[name], observed_ledger):
+            with suppress(ServiceError):
+                observation = observe(context, configured[name], may_read_values=False)
+                if observation.former is not None:  # no run has stored the rename yet
+                    renames[observation.former.name] = name
+                    observed_ledger = observation.snapshot.observed_ledger
         if observed_ledger.error is not None:
             missing[name] = Finding(observed_ledger.error, observed_ledger.error_detail)
         elif observed_ledger.ledger is not None:
@@ -302,7 +323,9 @@ def collect_current_usage(
     names = filter(is_requested, sorted({*configured, *account.keys_by_target}))
     with ThreadPoolExecutor(threads) as pool:
         list(pool.map(read_ledger, names))
-    usage = _advance_usage_with_listing(previous, ledgers, account).with_unobserved_keys(ledgers)
+    ledgers = {name: ledger for name, ledger in ledgers.items() if name not in renames}
+    usage = _advance_usage_with_listing(previous, ledgers, account)
+    usage = usage.with_renames(renames).with_unobserved_keys(ledgers)
     # A removed target may have no marked key left, but its spending is in no other total. That
     # needs the stored readings of keys: without them, its keys already count as unmanaged.
     candidates = usage.targets if previous is not None and previous.keys else account.keys_by_target

@@ -148,6 +148,11 @@ def _print_target_preview(plan: RemovePlan, removal: TargetRemoval) -> None:
     echo()
     if removal.successor is None and not edit.has_target and removal.keys:
         warn(f"if another configuration still has {name}, run the command with that one instead")
+    if removal.successor is not None and not removal.select_keys(KeyFate.REVOKED):
+        warn(
+            f"{name} was renamed to {removal.successor}, whose keys keep working. If no application "
+            f"needs its old keys, `rotator retire {removal.successor}` disables them"
+        )
     if removal.successor is not None and (edit.hooks or edit.shared_hooks):
         warn(
             f"{removal.successor} now serves the secret of {name}. To keep the hooks, put "

@@ -1,12 +1,18 @@
 """Rules for a renamed target.
 
-A rename leaves the former name's ledger behind, with the old keys from before the rename. Both
-ledgers name the same secret field, which is how the rename is recognized.
+A rename is recognized by a ledger that has the target's secret field under a name that is no longer
+configured. The target inherits the contents of that ledger, which is then *vacated*. It is not
+deleted, because rotator's Vault policy allows no deletion, and because it shows which hooks still
+have the former name.
+
+Up to 0.7.0, the former name kept its old keys. Those ledgers stay as they are, so an emergency still
+collects their keys (`AddFormerKeys`).
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 from typing import ClassVar
 
 from rotator.core.formatting import format_names
@@ -15,6 +21,75 @@ from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import DetachedHooks, Snapshot
 from rotator.core.reasons import Reason
+
+_TICK = timedelta(seconds=1)
+
+
+def is_vacant(ledger: Ledger) -> bool:
+    """Return whether a ledger records nothing about its secret, not even that it was empty."""
+    has_content = ledger.served or ledger.foreign or ledger.deleted or _list_old_keys(ledger)
+    return not (has_content or ledger.claim or ledger.whole_life)
+
+
+def build_inherited_ledger(former: Ledger, now: datetime) -> Ledger:
+    """Return the ledger with which a renamed target continues.
+
+    A claim and never-served keys stay behind, because their keys are recognized by a marker with
+    the former name. `first_seen` always increases, so that it tells which name is the later one.
+    """
+    return replace(
+        former,
+        first_seen=max(now, former.first_seen + _TICK),
+        claim=None,
+        audit_heads=(),
+        retiring=_list_old_keys(former),
+    )
+
+
+def is_left_over(former: Ledger, current: Ledger) -> bool:
+    """Return whether a former name still tracks old keys that the current name has inherited."""
+    inherited = {(key.hash, key.limit_kept) for key in current.list_tracked_keys()}
+    deleted = {key.hash for key in current.deleted}
+    old_keys = _list_old_keys(former)
+    return (
+        former.secret == current.secret
+        and former.first_seen < current.first_seen
+        and bool(old_keys)
+        and all((key.hash, key.limit_kept) in inherited or key.hash in deleted for key in old_keys)
+    )
+
+
+def _list_old_keys(ledger: Ledger) -> tuple[RetiringKey, ...]:
+    return tuple(key for key in ledger.retiring if not key.never_served)
+
+
+@dataclass(frozen=True, slots=True)
+class VacateLedger:
+    """Drop the keys and the spending that another name inherited at `inherited_at`."""
+
+    audit_name: ClassVar[str] = "renamed"
+
+    inherited_at: datetime
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return what an earlier release needs if it still runs with the former name.
+
+        That release adopts the served key, and must neither deliver it again nor ignore a hold.
+        With the later `first_seen`, it does not take the old keys for those of a copied store.
+        """
+        return Ledger(
+            secret=ledger.secret,
+            policy=ledger.policy,
+            first_seen=self.inherited_at - _TICK,
+            claim=ledger.claim,
+            audit_heads=ledger.audit_heads,
+            retiring=tuple(key for key in ledger.retiring if key.never_served),
+            abandoned=ledger.abandoned,
+            hold=ledger.hold,
+            paused=ledger.paused,
+            announced=ledger.announced,
+            installation=ledger.installation,
+        )
 
 
 def check_detached_hooks(snapshot: Snapshot) -> Finding | None:

@@ -215,6 +215,21 @@ class UsageSnapshot:
         }
         return replace(self, keys={**unobserved, **self.keys})
 
+    def with_renames(self, current_names: Mapping[str, str]) -> UsageSnapshot:
+        """Return a copy in which the spending and keys of former names count for the current ones."""
+        if not current_names:
+            return self
+        targets = {name: spent for name, spent in self.targets.items() if name not in current_names}
+        for former, name in current_names.items():
+            if former in self.targets:
+                spent = self.get_target_spending(former)
+                targets[name] = targets[name] + spent if name in targets else spent
+        keys = {
+            prefix: replace(key, target=current_names.get(key.target, key.target))
+            for prefix, key in self.keys.items()
+        }
+        return replace(self, targets=targets, keys=keys)
+
     def merge(self, other: UsageSnapshot) -> UsageSnapshot:
         """Merge in another process's snapshot, keeping the higher reading of each key.
 

@@ -14,6 +14,7 @@ from rotator.core.target import Target
 from rotator.engine.fleet.caches import (
     AccountTypeCache,
     AttachmentCache,
+    FormerNameCache,
     KeyLocationCache,
     PeerScan,
     PlanCache,
@@ -38,6 +39,7 @@ class Fleet:
     index: KeyIndex = field(default_factory=KeyIndex)
     peer_scan: PeerScan = field(default_factory=PeerScan)
     key_locations: KeyLocationCache = field(default_factory=KeyLocationCache)
+    former_names: FormerNameCache = field(default_factory=FormerNameCache)
     dead_keys: DeadKeyTracker = field(default_factory=DeadKeyTracker)
     usage: UsageCache = field(default_factory=UsageCache)
     attachments: AttachmentCache = field(default_factory=AttachmentCache)
@@ -59,4 +61,5 @@ class Fleet:
         """Replace the configured targets (see `KeyIndex.configure`), and drop what they outdate."""
         self.index.configure(targets, complete=complete)
         self.key_locations.clear()
+        self.former_names.clear()
         self.plans.clear()  # Otherwise the snapshots of removed targets would stay in memory.

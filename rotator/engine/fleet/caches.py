@@ -14,6 +14,7 @@ from rotator.core.keys.guardrail_policies import PolicySummary, find_policy_type
 from rotator.core.model.actions import Plan
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.usage import UsageSnapshot
+from rotator.core.target import SecretRef
 from rotator.errors import RejectedError, UnauthorizedError
 
 ListingScope = tuple[AttachmentKind, str | None]
@@ -342,3 +343,30 @@ class PlanCache:
     def clear(self) -> None:
         with self._lock:
             self._by_target.clear()
+
+
+class FormerNameCache:
+    """The names that have a ledger but are not configured, by their secret."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.single_flight = SingleFlight().acquire
+        self._names: Mapping[SecretRef, list[str]] | None = None
+        self._is_outdated = False
+
+    def get(self) -> Mapping[SecretRef, list[str]] | None:
+        """Return the names, or None if the caller must scan the ledgers and `store` the result."""
+        with self._lock:
+            if self._is_outdated:
+                self._names = None
+                self._is_outdated = False
+            return self._names
+
+    def store(self, names: Mapping[SecretRef, list[str]]) -> None:
+        with self._lock:
+            self._names = names
+
+    def clear(self) -> None:
+        """Discard the names, including those of a scan that is in progress."""
+        with self._lock:
+            self._is_outdated = True

@@ -36,6 +36,7 @@ from rotator.core.model.snapshot import (
 )
 from rotator.core.planner.drift import has_secret_drifted
 from rotator.core.reasons import Reason
+from rotator.core.rules.renames import build_inherited_ledger
 from rotator.core.target import AccessState, SecretRef, Target
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.fleet_sync import (
@@ -43,6 +44,7 @@ from rotator.engine.observation.fleet_sync import (
     index_served_key_from_ledger,
     sync_with_fleet,
 )
+from rotator.engine.observation.former_names import FormerLedger, find_former_ledger
 from rotator.engine.observation.key_listing import AccountListing, list_account_keys
 from rotator.engine.observation.known_files import observe_known_files
 from rotator.engine.observation.ledgers import match_ledger_names, parse_ledger_record, read_ledger
@@ -69,6 +71,7 @@ class Observation:
             empty.
         lookup_times: by key hash, the monotonic time of the last lookup.
         account_listing: the listing of all targets' keys, or None.
+        former: the former name's ledger, if the snapshot's is inherited and not stored yet.
     """
 
     snapshot: Snapshot
@@ -76,6 +79,7 @@ class Observation:
     secret_value: Secret | None = None
     lookup_times: dict[str, float] = field(default_factory=dict)
     account_listing: AccountListing | None = None
+    former: FormerLedger | None = None
 
     def apply_listing(self, account: AccountListing, *, fresh: bool) -> None:
         """Put this target's part of an account listing into the snapshot.
@@ -101,7 +105,8 @@ def observe(
 
     This takes two requests to Vault, plus one for each ledger of the same customer in another
     group, and for each unconfigured field that may contain an outgoing key. A target with known
-    files or a push hook takes one more, for its delivery record.
+    files or a push hook takes one more, for its delivery record. A renamed target is observed with
+    the ledger that it inherits, so that read-only commands show it before any run has stored it.
 
     An unusable ledger is not raised, but is reported in `observed_ledger.error`. If the secret's
     metadata cannot be read, the ledger is still indexed before the error is raised. A problem with
@@ -123,12 +128,20 @@ def observe(
         has_keys = ledger is not None and ledger.list_tracked_keys()
         if metadata.path_problem and target.is_configured and not has_keys:
             raise RejectedError(STORE, f"find {target.secret.path}", *metadata.path_problem)
+        former = find_former_ledger(
+            context, target, observed_ledger, metadata, may_read_values=may_read_values
+        )
     except ServiceError as error:
         # Other targets still need what the ledger says, before they disable a key.
         if ledger is not None:
             context.fleet.index.record_ledger_entries(target, ledger)
         index_served_key_from_ledger(context, target, ledger, record.vault_time, error)
         raise
+    if former is not None:
+        ledger = build_inherited_ledger(former.ledger, context.clock.now())
+        observed_ledger = replace(
+            observed_ledger, ledger=ledger, created_time=former.observed.created_time
+        )
     if request is not None and observed_ledger.error is None:
         request = request.with_baseline(ledger, metadata.version, metadata.created_time)
     outgoing_keys: tuple[TrackedKey, ...] = ()
@@ -156,7 +169,7 @@ def observe(
     )
     snapshot = observe_max_age_record(context, snapshot)
     snapshot = observe_known_files(context, sync_with_fleet(context, snapshot))
-    return Observation(snapshot, started_at)
+    return Observation(snapshot, started_at, former=former)
 
 
 def _select_outgoing_keys(target: Target, ledger: Ledger) -> tuple[TrackedKey, ...]:

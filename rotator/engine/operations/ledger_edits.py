@@ -8,6 +8,7 @@ from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
 from rotator.engine.actions.execute import execute_plan
+from rotator.engine.actions.rename import complete_rename
 from rotator.engine.context import Context
 from rotator.engine.observation.observe import Observation, observe
 from rotator.engine.observation.resolve_plan import resolve_plan
@@ -24,7 +25,7 @@ def observe_with_ledger(context: Context, target: Target) -> Observation:
         ServiceError: a request to Vault failed.
     """
     for _ in range(_MAX_ATTEMPTS):
-        observation = observe(context, target)
+        observation = complete_rename(context, observe(context, target))
         stored = observation.snapshot.observed_ledger
         if stored.ledger is not None:
             return observation

@@ -64,6 +64,16 @@ def postpone_max_age(context: Context, target: Target, served: ServedKey) -> Non
         _write_record(context, target, schedule, postponed=True)
 
 
+def copy_max_age_record(context: Context, source: Target, destination: Target) -> None:
+    """Copy a record, if there is one, to a target's new name.
+
+    Raises:
+        ServiceError, AuditUnavailableError: a record could not be read or written.
+    """
+    if document := _locate(source).read(context.ledgers):
+        _locate(destination).update(context, lambda _stored, _now: document)
+
+
 def _write_record(context: Context, target: Target, schedule: str, *, postponed: bool) -> None:
     """Write a schedule's record. Only a postponement replaces the record of the same schedule."""
 

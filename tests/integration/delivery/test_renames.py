@@ -1,10 +1,15 @@
-"""A renamed target keeps the old keys and the hooks of its former name in view."""
+"""A renamed target keeps its state, and the hooks of its former name stay in view."""
 
 from __future__ import annotations
 
+import re
+from datetime import timedelta
+
 import pytest
 
-from tests.support.application import NAME
+from rotator.engine.actions import rename as rename_action
+from rotator.sandbox.openrouter import key_hash
+from tests.support.application import NAME, POLICY
 
 
 def replace_in_config(app, old, new):
@@ -13,8 +18,8 @@ def replace_in_config(app, old, new):
     app.stand.path.write_text(text.replace(old, new))
 
 
-def rename(app):
-    replace_in_config(app, f'name = "{NAME}"', 'name = "web"')
+def rename(app, old=NAME, new="web"):
+    replace_in_config(app, f'name = "{old}"', f'name = "{new}"')
 
 
 @pytest.mark.parametrize("has_run", [True, False])
@@ -199,3 +204,104 @@ def test_a_renamed_target_s_spending_is_reported_and_can_cause_a_warning(
     app.stand.sandbox.account.spend(app.stand.served(), 110.0)
     assert "web: has spent $110 today" in app.wait(None, hours=1)
     assert "$110" in app.run("spend")
+
+
+def spend_on_two_keys(app):
+    """Spend $45 of a monthly $50: $30 with the old key, and $15 with the served key."""
+    app.configure(settings='key = { limit = 50, limit_reset = "monthly" }')
+    app.wait()
+    app.stand.sandbox.account.spend(key_hash(app.first), 30.0)
+    app.run("rotate", NAME)
+    app.stand.sandbox.account.spend(key_hash(app.key()), 15.0)
+    app.wait(None)
+
+
+def get_served_limit(app):
+    keys = app.stand.sandbox.account.all_keys()
+    return next(key["limit"] for key in keys if key["hash"] == key_hash(app.key()))
+
+
+@pytest.mark.parametrize(
+    ("names", "is_deleted"), [(["web"], False), (["web", "shop"], True), (["web", NAME], False)]
+)
+def test_the_spending_of_former_names_counts_once(fixed_date, app, names, is_deleted):
+    spend_on_two_keys(app)
+    if is_deleted:
+        app.run("retire", NAME)
+        app.wait(None, hours=25)
+        assert app.stand.issued()[key_hash(app.first)]["deleted"]
+    for old, new in zip([NAME, *names], names, strict=False):
+        rename(app, old, new)
+        app.wait(None, minutes=15)
+        assert get_served_limit(app) == 50
+    app.stand.sandbox.account.spend(key_hash(app.key()), 10.0)
+    app.wait(None, minutes=15)
+    assert get_served_limit(app) == 25
+
+
+def test_spend_reports_a_renamed_target_under_one_name(fixed_date, app):
+    spend_on_two_keys(app)
+    month = f"{app.stand.times():%Y-%m}"
+    rename(app)
+    reports = [app.run("spend"), app.run("spend", "web", "--over", "80")]
+    app.wait(None, minutes=15)
+    reports += [app.run("spend"), app.run("spend", "web", "--over", "80")]
+    app.wait(None, days=31)
+    for report in (*reports, app.run("spend", "--month", month)):
+        assert re.search(r"web [^a-z]*\$45", report), report
+        assert NAME not in report
+
+
+def test_the_new_name_inherits_the_hold_and_the_old_keys_without_a_restart(app):
+    app.configure(app.hook("restart", target="*"))
+    app.run("rotate", NAME)
+    app.run("hold", NAME, "--why", "maintenance")
+    app.take_log()
+    rename(app)
+    for _ in range(2):  # before and after the first run
+        status = app.run("status", "web", code=None)
+        assert "maintenance" in status
+        assert key_hash(app.first)[:12] in status
+        app.wait(None, days=10)
+    assert app.stand.works(app.first)
+    app.run("release", "web")
+    rename(app, "web", NAME)
+    app.drain()
+    assert not app.stand.works(app.first)
+    assert app.take_log() == []
+    app.run("audit", "verify")
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_hold_of_the_new_name_protects_the_old_keys(app, monkeypatch, is_interrupted):
+    app.configure()
+    app.run("rotate", NAME)
+    rename(app)
+    with monkeypatch.context() as patch:
+        if is_interrupted:
+            patch.setattr(rename_action, "_vacate", lambda *_: None)
+        app.run("hold", "web", "--why", "maintenance")
+    app.drain(None)
+    assert app.stand.works(app.first)
+    app.run("rollback", "web")
+    assert app.key() == app.first
+
+
+def test_a_postponed_rotation_stays_postponed(app):
+    app.stand.times.shift += timedelta(days=100)
+    app.configure(policy=f'{POLICY}\nmax_age = "90d"')
+    app.run("adopt", NAME)
+    rename(app)
+    app.wait(None)
+    app.wait(None, days=20)
+    assert app.key() == app.first
+
+
+@pytest.mark.parametrize("is_same_key", [True, False])
+def test_a_rewritten_secret_is_a_rename_only_if_it_has_the_same_key(app, is_same_key):
+    app.configure(files=[])
+    app.run("hold", NAME, "--why", "maintenance")
+    rename(app)
+    app.stand.put(app.first if is_same_key else app.stand.make_key())
+    app.wait(None)
+    assert ("maintenance" in app.run("status", "web", code=None)) is is_same_key

@@ -122,7 +122,7 @@ def test_revoke_disables_every_key_that_no_other_target_uses(user):
     assert working(user) == {user.hash(user.key), shared}
 
 
-def test_revoking_the_old_name_of_a_renamed_target_spares_the_served_key(user):
+def test_revoking_the_old_name_of_a_renamed_target_spares_the_keys_of_the_new_name(user):
     user.add(user.env, "--restart", "true")
     served = rotate(user, "billing")
     user.config.write_text(user.config.read_text().replace('name = "billing"', 'name = "invoices"'))
@@ -130,6 +130,9 @@ def test_revoking_the_old_name_of_a_renamed_target_spares_the_served_key(user):
     output = user.run("remove", "billing", "--revoke", "--yes")
 
     assert "put invoices into their `targets`" in output
+    assert "`rotator retire invoices`" in output
+    assert working(user) == {user.hash(user.key), served}
+    user.run("retire", "invoices")
     assert working(user) == {served}
 
 
