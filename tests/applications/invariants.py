@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -11,7 +12,15 @@ from functools import cache
 from click.testing import Result
 
 from rotator.sandbox.openrouter import key_hash
-from tests.applications.model import Application, Machine, read_active_key
+from tests.applications.model import (
+    MONTHLY_LIMIT,
+    START,
+    Application,
+    Machine,
+    Setup,
+    Target,
+    read_active_key,
+)
 
 DEADLINE = timedelta(days=4 + 7)
 """The grace period that `add` writes, and the default drain deadline."""
@@ -22,15 +31,19 @@ SECOND_READING = timedelta(days=2)
 QUICK_ATTEMPTS = 6
 """How often a delivery may restart an application before it slows down to once a day."""
 
+OUTAGE = timedelta(days=1)
+"""For how long after a revocation every run may retry a failing hook."""
+
+_DELIVERY_REASONS = frozenset({"file_unusable", "hook_detached", "hook_failed", "not_announced"})
+
 
 @dataclass
 class RestartAllowance:
     """How many restarts of an application are acceptable while one key is served."""
 
     key: str | None
-    since: datetime
     before: int
-    outage_runs: int = 0
+    last_restart: datetime = START
 
 
 class Checker:
@@ -41,12 +54,13 @@ class Checker:
         self._served: dict[str, str] = {}
         self._replaced_at: dict[str, datetime] = {}
         self._old_keys: dict[str, list[str]] = {}
-        self._undelivered: set[str] = set()
-        self._delayed: set[str] = set()
+        self._undelivered: set[Application] = set()
+        self._delayed: set[Application] = set()
         self._waiting_since: dict[str, datetime] = {}
-        self._followed_restarts: dict[str, int] = {}
-        self._allowances: dict[str, RestartAllowance] = {}
-        self._last_restarts: dict[str, int] = {}
+        self._followed_restarts: dict[Application, int] = {}
+        self._allowances: dict[Application, RestartAllowance] = {}
+        self._last_restarts: dict[Application, int] = {}
+        self._promised: set[str] = set()
         self.violations: dict[str, str] = {}
 
     def _report(self, invariant: str, detail: str) -> None:
@@ -62,15 +76,40 @@ class Checker:
         if self._machine.works(key):
             self._report("a leaked key is revoked", key_hash(key)[:12])
 
+    def report_missing_advice(self, command: str, output: str) -> None:
+        self._report(f"`status` advises `{command}`", output)
+
+    def require_solved(self, target: Target) -> None:
+        """Check that a target's delivery has no problem left after the advised command."""
+        for row in self._machine.status()[1]["targets"]:
+            problems = filter(None, (*row["findings"], row["failure"]))
+            remaining = [problem for problem in problems if problem["reason"] in _DELIVERY_REASONS]
+            if row["name"] == target.name and remaining:
+                self._report("the advised command ends the problem", str(remaining))
+
     def allow_restart(self, application: Application) -> None:
         """Start a new count, because the owner has run a command that may restart."""
-        self._allowances.pop(application.directory.name, None)
+        self._allowances.pop(application, None)
 
-    def accept_kept_keys(self, output: str) -> None:
-        """Exempt the old keys that `remove` has named, because the owner knows about them."""
-        self._replaced_at = {
-            key: at for key, at in self._replaced_at.items() if key_hash(key)[:12] not in output
-        }
+    def follow_removal(self, output: str) -> None:
+        """Exempt the old keys that `remove` keeps, and hold it to those that it retires."""
+        for key in list(self._replaced_at):
+            if re.search(rf"Keeps .*{key_hash(key)[:12]}", output):
+                del self._replaced_at[key]
+            elif re.search(rf"Retires .*{key_hash(key)[:12]}", output):
+                self._promised.add(key)
+                self._replaced_at[key] = self._machine.clock()
+
+    def follow_deleted(self, application: Application) -> None:
+        """Note that the removal of an application has completed the delivery that it delayed."""
+        if application in self._delayed:
+            self.restart_deadlines(application.target)
+
+    def restart_deadlines(self, target: Target) -> None:
+        """Give a target's old keys their time again, after something has delayed their drain."""
+        for key in self._replaced_at.keys() & self._old_keys.get(target.secret, ()):
+            self._replaced_at[key] = self._machine.clock()
+            self._waiting_since.pop(key, None)
 
     def follow_keys(self, applications: Collection[Application]) -> None:
         """Record when each key stopped being served. Call this after every command."""
@@ -79,7 +118,7 @@ class Checker:
             if served.get(name, key) != key:
                 self._replaced_at[key] = self._machine.clock()
                 self._old_keys.setdefault(name, []).append(key)
-                self._undelivered.add(name)
+                self._undelivered |= {app for app in applications if app.target.secret == name}
         self._served |= served
         for key in served.values():
             self._replaced_at.pop(key, None)
@@ -88,43 +127,75 @@ class Checker:
 
     def _follow_delivery(self, application: Application) -> None:
         """Start the grace period of an application's old keys again after a delayed delivery."""
-        name = application.directory.name
-        has_restarted = application.restarts > self._followed_restarts.get(name, 0)
-        self._followed_restarts[name] = application.restarts
+        has_restarted = application.restarts > self._followed_restarts.get(application, 0)
+        self._followed_restarts[application] = application.restarts
         if has_restarted and application.change not in ("broken", "flaky"):
-            if name in self._delayed:
-                for key in self._replaced_at.keys() & self._old_keys[name]:
-                    self._replaced_at[key] = self._machine.clock()
-            self._undelivered.discard(name)
-            self._delayed.discard(name)
-        elif name in self._undelivered:
-            self._delayed.add(name)
+            if application in self._delayed:
+                self.restart_deadlines(application.target)
+            self._undelivered.discard(application)
+            self._delayed.discard(application)
+        elif application in self._undelivered:
+            self._delayed.add(application)
 
-    def check(self, applications: Collection[Application]) -> None:
-        """Check all invariants. `status` runs only if a problem must be reported."""
+    def run_and_check(self, applications: Collection[Application]) -> None:
+        """Make a scheduled run, and check all invariants. `status` runs only to report a problem."""
+        held = {app.target for app in applications if app.target.hold_ends}
+        protected = {target: self._list_working_keys(target) for target in held}
+        self._machine.rotator("run", "--once")
         self.follow_keys(applications)
+        for target, keys in protected.items():
+            self.restart_deadlines(target)
+            if self._list_working_keys(target) != keys:
+                self._report("a held target's keys stay as they are", target.name)
         status = cache(self._machine.status)
         for application in applications:
-            if not application.change and not self._machine.works(application.loaded_key):
+            has_working_hook = not (application.change or application.target.former_name)
+            if has_working_hook and not self._machine.works(application.loaded_key):
                 self._report(
-                    "an application with a working hook has a working key", application.target
+                    "an application with a working hook has a working key", str(application)
                 )
-            self._check_file(application, status)
+            if application.target.setup is Setup.LIMITED:
+                self._check_limit(application.target)
+            if application.target.setup is not Setup.PUSHED:
+                self._check_file(application, status)
             self._check_restarts(application)
         self._check_old_keys(status)
+
+    def _list_keys(self, target: Target) -> set[str]:
+        return {self._served[target.secret], *self._old_keys.get(target.secret, ())}
+
+    def _list_working_keys(self, target: Target) -> set[str]:
+        return set(filter(self._machine.works, self._list_keys(target)))
+
+    def _check_limit(self, target: Target) -> None:
+        """The keys can spend if, and only if, all keys together have not reached the limit."""
+        look_up = self._machine.look_up
+        spent = sum(look_up(key)["usage_monthly"] for key in self._list_keys(target))
+        for key in self._list_working_keys(target):
+            remaining = look_up(key)["limit_remaining"]
+            if remaining is None or (remaining > 0) != (spent < MONTHLY_LIMIT):
+                detail = (
+                    f"{target.name} spent {spent}, and {key_hash(key)[:12]} has {remaining} left"
+                )
+                self._report("a limit counts each key's spending once", detail)
 
     def _check_file(self, application: Application, status: Callable[[], tuple[int, dict]]) -> None:
         key = read_active_key(application.env_file)
         if key is None or application.change == "move" or self._machine.works(key):
             return
         states = {row["name"]: row["state"] for row in status()[1]["targets"]}
-        if states[application.target] == "ok":
-            self._report("a known file with a dead key is never ok", application.target)
+        if states[application.target.name] == "ok":
+            self._report("a known file with a dead key is never ok", str(application))
 
     def _check_old_keys(self, status: Callable[[], tuple[int, dict]]) -> None:
         now = self._machine.clock()
         for key, replaced_at in self._replaced_at.items():
             if now - replaced_at <= DEADLINE or not self._machine.works(key):
+                continue
+            if key in self._promised:
+                # The first late run may only take a reading, which the drain check compares later.
+                if now - self._waiting_since.setdefault(key, now) > DEADLINE:
+                    self._report("`remove` retires the keys that it says", key_hash(key)[:12])
                 continue
             code, document = status()
             problems = [row for row in document["targets"] if row["state"] != "ok"]
@@ -145,27 +216,23 @@ class Checker:
 
     def _check_restarts(self, application: Application) -> None:
         """A working hook runs once for each key. A failing one is retried daily, or in an outage."""
-        name = application.directory.name
+        target = application.target
         now = self._machine.clock()
-        key = self._served.get(name)
-        previous = self._last_restarts.get(name, 0)
-        self._last_restarts[name] = application.restarts
-        allowance = self._allowances.get(name)
+        key = self._served.get(target.secret)
+        previous = self._last_restarts.get(application, 0)
+        self._last_restarts[application] = application.restarts
+        allowance = self._allowances.get(application)
         if allowance is None or allowance.key != key:
-            allowance = self._allowances[name] = RestartAllowance(key, now, previous)
-        allowance.outage_runs += self._may_have_outage(application)
-        limit = 2  # a command and the following run may each have served a key
+            allowance = self._allowances[application] = RestartAllowance(key, previous)
+        if application.restarts == previous:
+            return
+        restarts = application.restarts - allowance.before
+        is_outage = target.revoked_at is not None and now - target.revoked_at < OUTAGE
+        is_daily = now - allowance.last_restart >= timedelta(days=1)
+        allowance.last_restart = now
+        is_allowed = restarts <= 2  # a command and the following run may each have served a key
         if application.change:
-            limit = QUICK_ATTEMPTS + (now - allowance.since).days + allowance.outage_runs
-        if (restarts := application.restarts - allowance.before) > limit:
-            self._report("restarts are bounded", f"{application.target}: {restarts} for one key")
-
-    def _may_have_outage(self, application: Application) -> bool:
-        """Return whether the application's key is dead, or was revoked and no successor has spent."""
-        if not self._machine.works(application.loaded_key):
-            return True
-        if application.revoked_key is None:
-            return False
-        if self._machine.has_spent(application.loaded_key):
-            application.revoked_key = None
-        return True
+            is_retry = application.restarts == previous + 1 and (is_outage or is_daily)
+            is_allowed = is_retry or restarts <= QUICK_ATTEMPTS
+        if not is_allowed:
+            self._report("restarts are bounded", f"{application}: {restarts} for one key")

@@ -1,7 +1,6 @@
 """Applications that `rotator add` has set up, and the machine on which they run.
 
-Everything goes through the command line, the files and the simulated OpenRouter, so the same code
-can run against an earlier release.
+Everything goes through the command line, the files and the simulated OpenRouter.
 """
 
 from __future__ import annotations
@@ -29,6 +28,13 @@ START = datetime(2027, 1, 4, 10, tzinfo=UTC)
 RESTART = "echo >> restarts; test ! -e broken && cp .env loaded && test ! -e flaky"
 """Loads the key unless the file `broken` exists. With the file `flaky`, it fails afterwards."""
 
+PUSH = f'echo "OPENROUTER_API_KEY=$(cat)" > .env; {RESTART}'
+"""Saves the key in a file that rotator does not know, and restarts."""
+
+MONTHLY_LIMIT = 50
+_DAILY_SPENDING = 3
+"""What the application with the limit tries to spend, so that it reaches the limit every month."""
+
 _ACTIVE_KEY = re.compile(r"^OPENROUTER_API_KEY=(sk-or-\S+)", re.MULTILINE)
 
 
@@ -45,26 +51,49 @@ def read_active_key(file: Path) -> str | None:
     return match[1] if match else None
 
 
-@dataclass
+class Setup(StrEnum):
+    LIMITED = "limited"
+    SHARED = "shared"
+    PUSHED = "pushed"
+
+
+@dataclass(eq=False)
+class Target:
+    """A target, which has two applications if they share its key.
+
+    Attributes:
+        secret: its first name, which its file in the store keeps.
+        former_name: the name before a rename, while its hooks still have it; or "".
+        hold_ends: when the owner releases its hold, or None if it has none.
+        revoked_at: when one of its keys last leaked, or None.
+    """
+
+    name: str
+    secret: str
+    setup: Setup
+    former_name: str = ""
+    hold_ends: datetime | None = None
+    revoked_at: datetime | None = None
+
+
+@dataclass(eq=False)
 class Application:
     """An application, and what its owner has done to it.
 
     Attributes:
-        target: the name of its target in the configuration.
-        former_target: the target's name before a rename, which its hook may still have.
         change: the owner's change that rotator has not been told about yet, or "".
         change_ends: when the owner completes or undoes that change.
-        revoked_key: its leaked key, until a successor has spent something.
     """
 
-    target: str
+    target: Target
     directory: Path
     traffic: Traffic
-    former_target: str = ""
     change: str = ""
     change_ends: datetime = START
     last_request: datetime = START
-    revoked_key: str | None = None
+
+    def __str__(self) -> str:
+        return f"{self.directory.name} of {self.target.name}"
 
     @property
     def env_file(self) -> Path:
@@ -113,9 +142,6 @@ class Machine:
             self.note(f"rotator {arguments[0]} -> {result.exit_code}: {output}")
         return result
 
-    def has_command(self, name: str) -> bool:
-        return CliRunner().invoke(cli, [name, "--help"]).exit_code == 0
-
     def status(self) -> tuple[int, dict]:
         """Return the exit code and the document of `status --json`."""
         result = self.rotator("status", "--json")
@@ -129,8 +155,9 @@ class Machine:
     def works(self, key: str | None) -> bool:
         return key is not None and self.account.works(key_hash(key))
 
-    def has_spent(self, key: str) -> bool:
-        return any(row["usage"] for row in self.account.all_keys() if row["hash"] == key_hash(key))
+    def look_up(self, key: str) -> dict:
+        """Return OpenRouter's record of a key, even if the key is deleted."""
+        return next(row for row in self.account.all_keys() if row["hash"] == key_hash(key))
 
     def list_served_keys(self) -> dict[str, str]:
         """Return the key in each of the store's files, by the name that `add` gave the file."""
@@ -140,15 +167,17 @@ class Machine:
     def send_requests(self, application: Application) -> None:
         """Send the request that is due by an application's traffic. A rejection is ignored."""
         key = application.loaded_key
-        is_due = self.clock() - application.last_request >= timedelta(days=7)
+        days = (self.clock() - application.last_request) / timedelta(days=1)
         if key is None or application.traffic is Traffic.IDLE:
             return
-        if application.traffic is Traffic.WEEKLY and not is_due:
+        if application.traffic is Traffic.WEEKLY and days < 7:
             return
         application.last_request = self.clock()
         model = "sandbox/echo:free" if application.traffic is Traffic.FREE else "sandbox/echo"
         with suppress(ApiError):
             self.account.complete(f"Bearer {key}", {"model": model})
+            if application.target.setup is Setup.LIMITED and application.change != "paste":
+                self.account.spend(key_hash(key), round(days * _DAILY_SPENDING, 2))
 
 
 class Clock:

@@ -3,19 +3,33 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
+from contextlib import chdir
 from datetime import timedelta
 from itertools import count
 from random import Random
 
+from rotator.sandbox.openrouter import key_hash
 from tests.applications.invariants import Checker
-from tests.applications.model import RESTART, Application, Machine, Traffic, read_active_key
+from tests.applications.model import (
+    MONTHLY_LIMIT,
+    PUSH,
+    RESTART,
+    Application,
+    Machine,
+    Setup,
+    Target,
+    Traffic,
+    read_active_key,
+)
 
 CHANGES = ("move", "rename", "delete", "paste", "broken", "flaky")
+PUSH_CHANGES = ("rename", "delete", "broken", "flaky")
 
 
 class Owner:
-    """Changes an application, and tells rotator about it some days or weeks later, or never."""
+    """Changes an application, and follows rotator's advice some days or weeks later."""
 
     def __init__(self, machine: Machine, checker: Checker, random: Random) -> None:
         self._machine = machine
@@ -24,39 +38,70 @@ class Owner:
         self._numbers = count(1)
         self.applications: list[Application] = []
 
-    def install(self, traffic: Traffic) -> None:
-        """Start a new application with a key from the console, and add it."""
+    def install(self, setup: Setup, traffic: Traffic) -> None:
+        """Start a new application with a key from the console or from its peer, and add it."""
         name = f"{traffic}{next(self._numbers)}"
+        peer = next((app for app in self.applications if app.target.setup is setup), None)
+        target = peer.target if peer else Target(name, name, setup)
         now = self._machine.clock()
-        application = Application(name, self._machine.home / name, traffic, last_request=now)
+        application = Application(target, self._machine.home / name, traffic, last_request=now)
         application.directory.mkdir()
         application.env_file.write_text("PORT=80\n")
-        self._paste_key(application)
-        self._add(application)
+        self._paste_key(application, read_active_key(peer.env_file) if peer else None)
+        options = [application.env_file, "--restart", RESTART]
+        if setup is Setup.PUSHED:
+            replaced = key_hash(application.loaded_key)
+            options = ["--name", name, "--push", PUSH, "--replaces", replaced]
+        elif setup is Setup.LIMITED:
+            options += ["--limit", MONTHLY_LIMIT]
+        with chdir(application.directory):
+            self._run("add", *options)
         self.applications.append(application)
 
     def act(self) -> bool:
         """Complete the changes that are due, and perhaps cause an event. Return whether one began."""
         now = self._machine.clock()
         for application in self.applications[:]:
+            if application.target.hold_ends and application.target.hold_ends <= now:
+                self._release(application.target)
             if application.change and application.change_ends <= now:
                 self._complete_change(application)
-                self._checker.follow_keys(self.applications)
-        if self._random.random() > 0.4:
+            self._checker.follow_keys(self.applications)
+        if self._random.random() > 0.5:
             return False
         application = self._random.choice(self.applications)
-        if self._random.random() < 0.3:
+        event = self._random.random()
+        if event < 0.25:
             self._leak(application)
-        elif not application.change:
+        elif event < 0.4:
+            self._hold(application.target)
+        elif not any(app.change for app in self._list_applications(application.target)):
             self._begin_change(application)
         else:
             return False
         return True
 
+    def _list_applications(self, target: Target) -> list[Application]:
+        return [app for app in self.applications if app.target is target]
+
+    def _allow_restarts(self, target: Target) -> None:
+        for application in self._list_applications(target):
+            self._checker.allow_restart(application)
+
+    def _hold(self, target: Target) -> None:
+        target.hold_ends = self._machine.clock() + timedelta(days=self._random.choice((10, 45)))
+        self._run("hold", target.name, "--why", "maintenance")
+
+    def _release(self, target: Target) -> None:
+        target.hold_ends = None
+        self._machine.rotator("release", target.name)
+        self._allow_restarts(target)
+
     def _begin_change(self, application: Application) -> None:
-        change = self._random.choice(CHANGES)
+        target = application.target
+        change = self._random.choice(PUSH_CHANGES if target.setup is Setup.PUSHED else CHANGES)
         days = self._random.choice((0, 3, 20, 50))
-        self._machine.note(f"{application.target}: {change}, for {days} days")
+        self._machine.note(f"{application}: {change}, for {days} days")
         application.change = change
         application.change_ends = self._machine.clock() + timedelta(days=days)
         match change:
@@ -67,70 +112,105 @@ class Owner:
                     parent / application.directory.name
                 )
             case "rename":
-                name = f"renamed{next(self._numbers)}"
-                self._edit_config(f'name = "{application.target}"', f'name = "{name}"')
-                application.former_target = application.target
-                application.target = name
+                target.former_name = target.name
+                is_first_name = target.name == target.secret
+                target.name = f"renamed{next(self._numbers)}" if is_first_name else target.secret
+                self._edit_config(f'name = "{target.former_name}"', f'name = "{target.name}"')
             case "delete":
                 shutil.rmtree(application.directory)
             case "paste":
                 self._paste_key(application)
             case _:
                 (application.directory / change).touch()
-        if change in ("broken", "flaky") and self._random.random() < 0.5:
-            self._machine.rotator("rotate", application.target)
+        if change in ("broken", "flaky") and self._random.random() < 0.7:
+            if self._random.random() < 0.5:
+                self._leak(application)
+            else:
+                self._machine.rotator("rotate", target.name)
 
     def _complete_change(self, application: Application) -> None:
         change = application.change
-        self._machine.note(f"{application.target}: completing {change}")
+        target = application.target
+        self._machine.note(f"{application}: completing {change}")
         application.change = ""
         match change:
             case "move":
-                self._add(application)
+                self._follow(target, self._read_advice(target, "add"), application.env_file)
             case "paste":
                 if not self._machine.works(read_active_key(application.env_file)):
                     self._paste_key(application)
-                self._add(application)
+                self._follow(target, self._read_advice(target, "add"))
             case "rename":
-                self._edit_config(f'["{application.former_target}"]', f'["{application.target}"]')
-                self._machine.rotator("deliver", application.target)
+                advice = self._read_advice(target, "deliver")
+                self._edit_config(f'["{target.former_name}"]', f'["{target.name}"]')
+                target.former_name = ""
+                self._follow(target, advice)
             case "delete":
                 self._remove(application)
             case _:
                 (application.directory / change).unlink()
-        self._checker.allow_restart(application)
+                # Either rotator retries within the hour, or it must say what to do.
+                self._machine.clock.advance(timedelta(hours=1.1))
+                self._machine.rotator("run", "--once")
+                if self._is_failing(target):
+                    self._follow(target, self._read_advice(target, "deliver"))
+        self._allow_restarts(target)
+
+    def _is_failing(self, target: Target) -> bool:
+        rows = self._machine.status()[1]["targets"]
+        return any(row["failure"] for row in rows if row["name"] == target.name)
+
+    def _read_advice(self, target: Target, command: str) -> list[str]:
+        """Return the arguments with which `status` advises the command that fits the situation."""
+        output = " ".join(self._machine.rotator("status", target.name).output.split())
+        if advice := re.search(rf"`rotator ({command}\b[^`]*)`", output):
+            return shlex.split(advice[1])
+        self._checker.report_missing_advice(command, output)
+        return []
+
+    def _follow(self, target: Target, advice: list[str], *arguments: object) -> None:
+        if advice:
+            self._run(*advice, *arguments)
+            self._checker.require_solved(target)
+
+    def _run(self, command: str, *arguments: object) -> None:
+        """Run a command that must succeed."""
+        result = self._machine.rotator(command, *arguments)
+        self._checker.require_success(command, result)
+        if command == "remove":
+            self._checker.follow_removal(result.output)
 
     def _leak(self, application: Application) -> None:
         if self._machine.works(key := application.loaded_key):
-            self._machine.note(f"{application.target}: leak")
+            self._machine.note(f"{application}: leak")
             self._machine.rotator("leaked", "--yes", given=key)
             self._checker.require_revoked(key)
-            application.revoked_key = key
+            application.target.revoked_at = self._machine.clock()
+            self._allow_restarts(application.target)
 
-    def _paste_key(self, application: Application) -> None:
-        """Comment out the application's key, paste a new one, and restart the application."""
+    def _paste_key(self, application: Application, key: str | None = None) -> None:
+        """Comment out the application's key, paste a new or given one, and restart."""
         text = re.sub("(?m)^OPENROUTER", "# OPENROUTER", application.env_file.read_text())
-        application.env_file.write_text(f"{text}OPENROUTER_API_KEY={self._machine.create_key()}\n")
+        key = key or self._machine.create_key()
+        application.env_file.write_text(f"{text}OPENROUTER_API_KEY={key}\n")
         shutil.copy(application.env_file, application.directory / "loaded")
 
-    def _add(self, application: Application) -> None:
-        result = self._machine.rotator("add", application.env_file, "--restart", RESTART)
-        self._checker.require_success("add", result)
-
     def _remove(self, application: Application) -> None:
-        """Remove a deleted application with the command, or by deleting its tables."""
-        name = application.target
+        """Remove a deleted application as advised, by its name, or by deleting its tables."""
+        target = application.target
         self.applications.remove(application)
-        method = self._random.choice(("remove", "revoke", "edit"))
-        if method == "edit" or not self._machine.has_command("remove"):
+        method = self._random.choice(("advice", "advice", "revoke", "edit"))
+        if target.setup is Setup.SHARED or (method == "advice" and target.setup is Setup.LIMITED):
+            self._follow(target, self._read_advice(target, "remove"), "--yes")
+            self._checker.follow_deleted(application)
+        elif method == "edit" and not target.hold_ends:
             tables = re.split(r"(?m)^(?=\[)", self._machine.config.read_text())
-            self._machine.config.write_text("".join(t for t in tables if f'"{name}"' not in t))
+            self._machine.config.write_text(
+                "".join(t for t in tables if f'"{target.name}"' not in t)
+            )
         else:
-            options = ["--revoke"] if method == "revoke" else []
-            result = self._machine.rotator("remove", name, "--yes", *options)
-            self._checker.require_success("remove", result)
-            self._checker.accept_kept_keys(result.output)
-        self.install(application.traffic)
+            self._run("remove", target.name, "--yes", *(["--revoke"] if method == "revoke" else []))
+        self.install(target.setup, application.traffic)
 
     def _edit_config(self, old: str, new: str) -> None:
         text = self._machine.config.read_text()

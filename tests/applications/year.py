@@ -10,12 +10,12 @@ from random import Random
 from tempfile import TemporaryDirectory
 
 from tests.applications.invariants import Checker
-from tests.applications.model import START, Traffic, open_machine
+from tests.applications.model import START, Setup, Traffic, open_machine
 from tests.applications.owner import Owner
 
 YEAR = timedelta(days=365)
-_HOURLY_RUNS = 9
-"""Enough runs to exceed the quick attempts of a failing command."""
+_FREQUENT_RUNS = (*[1.1] * 6, 18, *[1.1] * 3)
+"""Hours between runs that exceed a failing command's quick attempts, and then outlast an outage."""
 
 
 def live_through_year(seed: int, home: Path) -> dict[str, str]:
@@ -27,23 +27,24 @@ def live_through_year(seed: int, home: Path) -> dict[str, str]:
     with open_machine(home, seed) as machine:
         checker = Checker(machine)
         owner = Owner(machine, checker, random)
-        for traffic in Traffic:
-            owner.install(traffic)
+        owner.install(Setup.LIMITED, Traffic.BUSY)
+        setups = (Setup.SHARED, Setup.SHARED, Setup.PUSHED)
+        for setup, traffic in zip(setups, random.sample(list(Traffic), 3), strict=True):
+            owner.install(setup, traffic)
         checker.follow_keys(owner.applications)
-        hourly_runs = 0
+        intervals: list[float] = []
         while machine.clock() < START + YEAR:
-            if not hourly_runs and owner.act():
+            if not intervals and owner.act():
                 is_failing = any(app.change in ("broken", "flaky") for app in owner.applications)
-                hourly_runs = _HOURLY_RUNS if is_failing and random.random() < 0.3 else 0
+                if is_failing and random.random() < 0.3:
+                    intervals = list(_FREQUENT_RUNS)
             checker.follow_keys(owner.applications)
-            hours = 1.1 if hourly_runs else random.uniform(48, 260)
-            hourly_runs = max(0, hourly_runs - 1)
+            hours = intervals.pop(0) if intervals else random.uniform(48, 260)
             for _ in range(2):
                 machine.clock.advance(timedelta(hours=hours / 2))
                 for application in owner.applications:
                     machine.send_requests(application)
-            machine.rotator("run", "--once")
-            checker.check(owner.applications)
+            checker.run_and_check(owner.applications)
         return checker.violations
 
 
