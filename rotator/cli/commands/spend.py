@@ -16,6 +16,7 @@ from rotator.cli.output import (
     echo,
     is_terminal,
     print_csv,
+    print_failure,
     print_json,
     print_table,
     print_terminal_hint,
@@ -124,7 +125,7 @@ def spend(
     try:
         report = query_spend(config, request, terminal_caller())
     except NoSpendReportError as error:
-        warn(str(error))
+        print_failure(str(error))
         return exit_codes.FAILURE
     if as_json:
         print_json(_report_to_json(report))

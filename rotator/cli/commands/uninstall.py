@@ -165,7 +165,7 @@ def _print_plan(config: Config, plan: UninstallPlan | None, *, is_brief: bool = 
             indent=4,
         )
     _print_item("the audit trail", [str(config.audit.path or "standard output")])
-    if not plan.has_liveness_record:
+    if not plan.has_liveness_record and config.vault is not None:  # 0.3.0 had only Vault
         warn(LEGACY_DAEMON_WARNING)
     _warn_about_schedules(config)
 

@@ -56,13 +56,18 @@ def print_details(
 
     Args:
         store_file: the store's file for the target's secret, if the store has files.
-        show_all: whether to print full hashes on a terminal too. Scripts always get them.
+        show_all: whether to print full hashes and every location on a terminal too. Scripts always
+            get them.
     """
     echo(f"{status.target.name}: {status.state}")
     customer_lines = _customer_lines(customer, now) if customer is not None else ()
     format_hash: _HashFormat = short_hash if is_terminal() and not show_all else str
     detail_lines = _detail_lines(status, now, format_hash)
+    # An application that has its own files reads neither the store's file nor the secret.
+    is_brief = is_terminal() and not show_all and status.target.files and store_file is not None
     for label, text in (*customer_lines, *_file_lines(status, store_file), *detail_lines):
+        if is_brief and label in ("store", "secret"):
+            continue
         echo(f"  {label:<9} {text}", indent=12)
     other_entries = (entry for entry in recent_entries if not _repeats_failure(status, entry))
     for index, entry in enumerate(other_entries):

@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
+from math import inf
 from pathlib import Path, PurePath
 from shutil import which
 
@@ -25,6 +26,7 @@ from rotator.core.formatting import format_names, iter_numbered_names
 from rotator.core.keys.discovery import slugify
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
+from rotator.core.reasons import Reason
 from rotator.core.rules.removal import list_application_keys
 from rotator.core.target import HookEvent, SecretRef
 from rotator.errors import Problem
@@ -83,8 +85,11 @@ def plan_add(given: PlanInput) -> AddPlan:
     request = given.request
     if request.is_settings_only:
         stored = given.inventory.store.targets[request.name or ""]
+        plan = _plan_existing_target(given, stored, (), None)
+        if request.limit == inf and _is_disabled_for_limit(stored):
+            plan = replace(plan, problem="")  # the next run enables the key
         # New settings are no reason to restart the application, even if a delivery is pending.
-        return AddPlan((replace(_plan_existing_target(given, stored, (), None), delivers=False),))
+        return AddPlan((replace(plan, delivers=False),))
     warnings = [file.git_warning for file in given.files if file.git_warning]
     if request.push is not None:
         targets = [_plan_push_target(given)]
@@ -219,9 +224,18 @@ def _describe_served_key_problem(inventory: Inventory, stored: StoredTarget) -> 
     name = stored.name
     if stored.served_key is None:
         return f"{name} serves no key, so none is delivered: see `rotator status {name}`"
+    if _is_disabled_for_limit(stored):
+        return (
+            f"the key of {name} is disabled until its limit resets, or a run applies a higher one"
+        )
     if defect := inventory.describe_defect(stored.served_key):
         return f"the key of {name} {defect}: replace it with `rotator rotate {name}`"
     return ""
+
+
+def _is_disabled_for_limit(stored: StoredTarget) -> bool:
+    deactivation = stored.ledger.paused if stored.ledger is not None else None
+    return deactivation is not None and deactivation.why is Reason.OVER_LIMIT
 
 
 def _list_leak_warnings(stored: StoredTarget, matches: Sequence[KeyMatch]) -> Iterator[str]:

@@ -6,6 +6,8 @@ from datetime import timedelta
 
 from rotator.core.model.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
+from rotator.sandbox.demo.story import NEXT_STEPS
+from tests.deployment.guides import blocks
 
 ADVICE = "`rotator service install`"
 
@@ -44,7 +46,10 @@ def test_an_installed_schedule_is_named_before_its_first_run(embedded, machine) 
 def test_add_names_the_command_until_a_schedule_is_installed(embedded, machine) -> None:
     file = embedded.folder / "app.env"
     file.write_text(f"OPENROUTER_API_KEY={embedded.make_key()}\n")
-    assert "service install" in embedded.call("add", str(file), "--yes").stdout
+    steps = embedded.call("add", str(file), "--yes").stdout
+    quickstart = "".join(blocks("quickstart.md"))
+    for text in (steps, quickstart, "".join(NEXT_STEPS)):
+        assert text.index(" selftest") < text.index(" service install")
     check = embedded.call("check", "--strict")
     assert (check.exit_code, ADVICE in check.stdout) == (0, True), check.output
     embedded.call("service", "install", "--yes")

@@ -46,6 +46,27 @@ def test_a_leaked_key_keeps_its_limit(user, instant_sleep):
     assert limits(user.stand) == {50, None}
 
 
+def test_the_replacement_of_a_deleted_key_has_no_limit(user, instant_sleep):
+    user.add(".env", "--limit", "50")
+    user.account.delete_key(f"Bearer {user.stand.sandbox.management_key}", user.hash(user.key))
+    user.add(*REMOVE, code=3)
+    user.run("rotate", "billing")
+    assert user.stand.issued()[user.hash(user.served())]["limit"] is None
+
+
+@pytest.mark.usefixtures("fixed_date")
+def test_the_advised_run_enables_a_key_that_its_limit_disabled(user, instant_sleep):
+    user.add(".env", "--limit", "5")
+    user.config.write_text(
+        user.config.read_text().replace("{ limit", '{ over_limit = "disable", limit')
+    )
+    user.wait(minutes=15)
+    user.account.spend(user.hash(user.key), 6)
+    assert "over_limit" in user.wait(minutes=15)
+    assert "rotator run --once" in user.add(*REMOVE)
+    assert "enabled the served key" in user.wait(minutes=15)
+
+
 def test_a_failed_removal_leaves_the_configuration_as_it_was(user, instant_sleep):
     user.add(".env", "--limit", "50")
     before = user.config.read_text()
