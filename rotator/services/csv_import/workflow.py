@@ -135,10 +135,7 @@ def import_customers(
             for customer in customer_list.sync_result.deferred_stops
         )
     return ImportResult(
-        first_key_count=sum(
-            row.key is None and customer not in roster.customers
-            for customer, row in customer_file.rows.items()
-        ),
+        first_key_count=len(preview.without_key),
         adopted_count=adopted_count,
         written_count=len(changed),
         deferred_stops_warning=str(deferred_stops_warning(group, deferred)) if deferred else None,

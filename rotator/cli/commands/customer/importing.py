@@ -139,7 +139,12 @@ def import_(
                 confirmed_new_ids=new_member,
             ),
             terminal_caller(),
-            on_preview=partial(_print_preview, group_name=groups[0].name, dry_run=dry_run),
+            on_preview=partial(
+                _print_preview,
+                group_name=groups[0].name,
+                dry_run=dry_run,
+                reads_keys=bool(key_column),
+            ),
             confirm_typos=_confirm_typos,
         )
     except InvalidCsvError as error:
@@ -197,7 +202,9 @@ def _format_errors(file: Path, errors: Iterable[CsvProblem]) -> str:
     return "\n".join(["nothing was changed:", *messages[:_MAX_PRINTED_LINES], *footer])
 
 
-def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) -> None:
+def _print_preview(
+    preview: ImportPreview, *, group_name: str, dry_run: bool, reads_keys: bool
+) -> None:
     """Print what the import changes. Only a dry run lists every change."""
     if preview.unchecked_limit_count:
         echo(
@@ -223,6 +230,11 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
     if preview.absent:
         _print_absent(preview)
     _print_ignored(preview)
+    if reads_keys and (names := preview.without_key):
+        warn(
+            f"{pluralize(len(names), 'new customer')} with an empty key cell will get a new key: "
+            f"{format_names(names, 5)}"
+        )
     print_existing_keys(preview.existing_keys)
 
 

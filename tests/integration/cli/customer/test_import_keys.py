@@ -32,6 +32,7 @@ def test_an_imported_key_gets_the_plans_limit_and_is_disabled_by_a_suspension(re
         stand.environment["STAND_VAULT_TOKEN"] = stand.least_token()
     key = make_key(stand)
     output = import_rows(stand, f"acme,{key},pro", "beta,,pro")
+    assert "1 new customer with an empty key cell will get a new key: beta" in output
     assert "1 existing key taken over 1 first key pending" in output
     run(stand, "run", "--once")
     assert (len(stand.issued()), record_of(stand, key)["limit"]) == (2, 50)
