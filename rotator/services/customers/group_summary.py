@@ -197,7 +197,7 @@ def _awaits_first_key(status: TargetStatus) -> bool:
     return ledger.served is None and ledger.foreign is None and not has_had_key
 
 
-def _is_exempt(status: TargetStatus) -> bool:
+def has_exempt_key(status: TargetStatus) -> bool:
     """Return whether an active customer has an enabled key that is temporarily exempt."""
     if status.ledger is None or status.access is not AccessState.ACTIVE:
         return False
@@ -288,5 +288,7 @@ def summarize_group(
         served_by=served_by_sibling,
         notes=tuple(map(str, customer_list.warnings())),
         warnings=tuple(customer_list.ignored_stop_warnings(stopped)),
-        exempt=tuple(customer for customer, status in served_here.items() if _is_exempt(status)),
+        exempt=tuple(
+            customer for customer, status in served_here.items() if has_exempt_key(status)
+        ),
     )

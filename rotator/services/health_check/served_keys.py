@@ -25,7 +25,6 @@ from rotator.core.model.expiry import find_legacy_access_end, format_end_access_
 from rotator.core.planner.key_problems import find_key_problem
 from rotator.core.planner.status import count_customers
 from rotator.core.reasons import Reason, TargetState
-from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS
 from rotator.core.spending.thresholds import compute_budget_usage
 from rotator.core.target import AccessState
 from rotator.engine.context import Context
@@ -33,6 +32,7 @@ from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.engine.observation.secret_fields import extract_key
 from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.services.customers.group_summary import SUMMARY_OMISSIONS
+from rotator.services.health_check.exemptions import announce_exemption_ends
 from rotator.services.health_check.result import CheckResult, suggest_fix
 from rotator.services.status.report import StatusReport, StatusRow
 
@@ -116,22 +116,8 @@ def check_served_keys(
             _CHECK_NAME, True, f"{format_target_count(working)} with a working key{intentional}"
         )
     yield from _describe_summarized_groups(report)
-    yield from _announce_exemption_ends(report)
+    yield from announce_exemption_ends(context, report)
     yield from _check_upgrade_effects(report)
-
-
-def _announce_exemption_ends(report: StatusReport) -> Iterator[CheckResult]:
-    """Yield a note about the customers whose adopted key will get their limit.
-
-    It is not a warning, because an upgrade must not make `check --strict` fail.
-    """
-    if names := [f"{group.name}/{name}" for group in report.groups for name in group.exempt]:
-        detail = (
-            f"{format_names(names)}: the adopted key is exempt from the customer's limit only "
-            f"{UNTIL_EXEMPTION_ENDS}, which may already be the case. rotator then applies the limit"
-        )
-        hint = "if a customer needs more, change the plan or the limit with `rotator customer set`"
-        yield CheckResult(_CHECK_NAME, True, detail, hint)
 
 
 def _describe_summarized_groups(report: StatusReport) -> Iterator[CheckResult]:

@@ -50,3 +50,11 @@ def test_a_new_limit_applies_immediately_only_if_it_is_above_the_spending(stand,
         output = run(stand, "customer", "set", "acme", "--limit", limit, "--until", "friday")
         assert record_of(stand, key)["limit"] == expected
         assert ("keeps its own limit" in output) is (expected == 500)
+
+
+@pytest.mark.usefixtures("key")
+def test_check_announces_the_end_in_a_large_group_too(stand, monkeypatch):
+    monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", 0)
+    output = run(stand, "check")
+    assert "summary only" in output
+    assert "customers/acme: the adopted key is exempt" in output
