@@ -89,6 +89,18 @@ def update_usage(
     }
 
 
+def compute_listed_usage(
+    context: Context, snapshots: Iterable[Snapshot], account: AccountListing
+) -> UsageSnapshot:
+    """Return the usage as of a listing or later, even while the cache waits for a day's resync."""
+    cached = context.fleet.usage.latest
+    if cached is not None and cached.observed_at >= account.started_at:
+        return cached
+    return _advance_usage_with_listing(
+        cached, _index_ledgers_by_target(snapshots, account), account
+    )
+
+
 def _advance_usage_with_listing(
     previous: UsageSnapshot | None, ledgers: Mapping[str, Ledger], account: AccountListing
 ) -> UsageSnapshot:

@@ -66,7 +66,7 @@ def add_sample_spending(account: OpenRouterAccount, management_key: str) -> None
             hash_ = account.create_key(authorization, body)["data"]["hash"]
         for age in range(_DAYS, -1, -1) if sample.daily_usd else ():
             usd = round(_compute_usual_cost(sample, now, age) * rng.uniform(0.8, 1.2), 4)
-            byok = usd / 2 if sample.name == _BYOK_KEY else 0.0
+            byok = usd / 4 if sample.name == _BYOK_KEY else 0.0
             with _backdated(account, now - timedelta(days=age)):
                 account.spend(hash_, usd, byok=byok, model=sample.model)
         if sample.name == _EXHAUSTED_KEY:

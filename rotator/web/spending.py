@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from heapq import nlargest
 
-from rotator.core.formatting import format_money, format_target_count, format_time_until
+from rotator.core.formatting import format_money, format_target_count, pluralize
 from rotator.core.reasons import Severity
 from rotator.core.spending.account import AccountSpending, Spender
 from rotator.core.spending.activity import ActivityReport, format_cents
@@ -22,6 +22,8 @@ _ROWS_FOR_TODAY = 2
 """Rows for today's largest spenders, because a new runaway does not lead the month yet."""
 
 _MAX_NAME_CHARS = 60
+_FORECAST_BASIS_DAYS = 7
+_MAX_FORECAST_DAYS = 365
 _NEAR_LIMIT_FRACTION = 0.9
 _PERIOD_LABELS = {
     "daily": "today",
@@ -77,7 +79,8 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
     if account is not None:
         spenders += account.unmanaged_keys
         figures += _iter_totals(account, spenders, state.activity)
-        figures += [_build_credit_figure(state.credit)] if state.credit is not None else []
+        if state.credit is not None:
+            figures.append(_build_credit_figure(state.credit, state.activity))
     elif not spenders:
         return None
     rows = [_build_spender_row(spender) for spender in _select_largest(spenders)]
@@ -108,13 +111,20 @@ def _iter_totals(
 
 def _build_total(label: str, spent: SpendAmount, *notes: str) -> SpendingFigure:
     byok = [f"plus {format_money(spent.byok)} BYOK"] if spent.byok else []
-    return SpendingFigure(label, format_cents(spent.credits), [*notes, *byok])
+    return SpendingFigure(label, format_cents(spent.credits), [*byok, *notes])
 
 
-def _build_credit_figure(credit: CreditBalance) -> SpendingFigure:
+def _build_credit_figure(credit: CreditBalance, activity: ActivityReport | None) -> SpendingFigure:
+    """Return the balance and, if the activity is known, how long it will last."""
     notes = []
-    if credit.build_alerts() and not credit.is_exhausted:
-        notes.append(f"run out {format_time_until(credit.runs_out_at, credit.observed_at)}")
+    if activity is not None and not credit.is_exhausted:
+        # The balance's own estimate is too low until rotator has recorded a whole week.
+        week = list(activity.sum_by_day().values())[-_FORECAST_BASIS_DAYS:]
+        daily = max(credit.daily_spend, sum(day.credits for day in week) / len(week))
+        if credit.remaining < daily * _MAX_FORECAST_DAYS:
+            days = int(credit.remaining / daily)
+            duration = pluralize(days, "day") if days else "under a day"
+            notes += [f"enough for {duration}", "at the recent rate"]
     return SpendingFigure("Credits left", format_cents(max(0.0, credit.remaining)), notes)
 
 

@@ -1,7 +1,8 @@
 """``make pictures``: regenerate the manual's screenshots and the README's sample output.
 
 The screenshots show the real status page in Chromium. Its targets are samples that went through the
-real planner, because a running daemon would need weeks to have keys of these ages.
+real planner, because a running daemon would need weeks to have keys of these ages. The spending is
+that of ``rotator sandbox --sample-spending``.
 """
 
 from __future__ import annotations
@@ -19,7 +20,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
-from rotator.core.spending.thresholds import BudgetUsage
 from rotator.sandbox.samples import write_sample_env_file
 from rotator.sandbox.server import Sandbox
 from tests.e2e.browser.conftest import launch_chromium
@@ -32,6 +32,7 @@ from tests.unit.web.samples import (
     fleet,
     healthy_snapshot,
 )
+from tests.unit.web.spending_samples import spending_state
 
 ROOT = Path(__file__).parents[3]
 ROTATOR = (sys.executable, "-m", "rotator")
@@ -43,15 +44,6 @@ def build_healthy_fleet() -> Sample:
     for number, age in ((0, 6 * HOUR), (1, 3 * DAY), (3, 21 * DAY)):
         sample.add(healthy_snapshot(number, age=age))
     return sample
-
-
-def build_spending(sample: Sample) -> dict[str, BudgetUsage]:
-    """Return this month's spending and the limit of each target of the healthy fleet."""
-    amounts = ((142.18, 500.0), (61.4, 100.0), (18.75, 50.0))
-    return {
-        name: BudgetUsage(spent, spent, limit, "monthly", limit - spent)
-        for name, (spent, limit) in zip(sample.targets, amounts, strict=True)
-    }
 
 
 def build_fleet_with_problem() -> Sample:
@@ -66,20 +58,23 @@ def write_screenshots(directory: Path) -> None:
     healthy = build_healthy_fleet()
     with_problem = build_fleet_with_problem()
     pictures = (
-        ("page-desktop", healthy, "desktop", "light", ".spenders"),
-        ("page-dark", with_problem, "desktop", "dark", ".row >> nth=2"),
-        ("page-phone", with_problem, "phone", "light", ".row >> nth=0"),
+        ("page-desktop", healthy, "desktop", "light", ".rows"),
+        ("page-dark", with_problem, "desktop", "dark", ".spenders"),
+        ("page-phone", Sample(), "phone", "light", ".spender >> nth=2"),
         ("page-thousand", fleet(1000, bad=140, busy=True), "desktop", "light", ".card >> nth=1"),
     )
     with launch_chromium() as browser:
         for name, sample, width, scheme, last_element in pictures:
-            spending = build_spending(sample) if sample is healthy else {}
+            state = {**spending_state(sample.targets), "warn_unmanaged_keys": not sample.targets}
             with (
-                serving(sample, budget_usage=spending) as address,
+                serving(sample, **state) as address,
                 visiting(browser, address, width=width, scheme=scheme) as visit,
             ):
                 box = visit.page.locator(last_element).bounding_box()
-                size = {**visit.page.viewport_size, "height": box["y"] + box["height"] + 1}
+                size = {
+                    **visit.page.viewport_size,
+                    "height": box["y"] + box["height"] + (16 if sample is healthy else 1),
+                }
                 path = directory / f"{name}.png"
                 visit.page.screenshot(path=path, full_page=True, clip={"x": 0, "y": 0, **size})
                 print(f"wrote {path.relative_to(ROOT)}")

@@ -14,6 +14,7 @@ from tests.e2e.browser.visits import WIDTHS, serving, visiting
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY, NOW
 from tests.unit.web.samples import Sample, fleet, with_customers
+from tests.unit.web.spending_samples import spending_state
 
 FIND_OVERFLOW = """() => {
   const seen = [];
@@ -68,6 +69,21 @@ def test_the_page_causes_no_console_messages_and_fits_the_window(
         assert visit.page.evaluate(FIND_OVERFLOW) == []
         picture = visit.page.screenshot(path=tmp_path / "page.png")
         assert len(picture) > 5000
+
+
+@pytest.mark.parametrize("width", list(WIDTHS))
+def test_the_spending_and_its_table_fit_the_window(width: str, browser: Browser) -> None:
+    with (
+        serving(fleet(0), warn_unmanaged_keys=True, **spending_state()) as address,
+        visiting(browser, address, width=width, scripts=True) as visit,
+    ):
+        page = visit.page
+        page.get_by_role("link", name="Show as a table").click()
+        page.get_by_role("table").wait_for()
+        page.wait_for_load_state()
+        assert visit.messages == []
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        assert page.evaluate(FIND_OVERFLOW) == []
 
 
 def test_problems_are_visible_without_scrolling(browser: Browser) -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from rotator.core.spending.account import Spender
 from rotator.core.spending.activity import ActivityRow, build_activity_report, list_activity_days
+from rotator.core.spending.credit import CreditBalance
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.core.spending.usage import SpendAmount
 from rotator.sandbox.sample_spending import RUNAWAY_KEY, RUNAWAY_MODEL
@@ -64,6 +65,12 @@ def test_spending_comes_after_problems_and_before_healthy_targets():
     page = render(spending_state(), sample=fleet(5, bad=1))
     titles = [title.text.split()[0] for title in page.all("h2", "section")]
     assert titles == ["Needs", "Spending", "Other", "Recent"]
+
+
+def test_the_forecast_of_the_credits_follows_the_last_week():
+    activity = report_of({"a": [1] * 23 + [10] * 7})
+    page = render(with_keys([], activity=activity, credit=CreditBalance(NOW, 125.0)))
+    assert "Credits left $125.00 enough for 12 days" in page.one("dl", "figures").text
 
 
 def test_the_figures_of_the_chart_are_available_as_a_table():
