@@ -23,6 +23,7 @@ from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import poll_key_listing
 from rotator.engine.resync import ResyncReport, close_interrupted_intents, resync
 from rotator.engine.spend_monitor import collect_key_alerts
+from rotator.engine.storage.key_ages import record_key_ages
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.engine.usage import update_usage
 from rotator.errors import (
@@ -262,4 +263,5 @@ class AccountWatcher:
         if resync_report.account is not None:
             # A resync covers all workspaces, so it also drops the subjects of keys that are gone.
             self._state.key_alerts = self._collect_key_alerts(context, resync_report.account)
+        record_key_ages(context, resync_report.account)
         return resync_report

@@ -16,6 +16,7 @@ from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import close_interrupted_intents, resync
+from rotator.engine.storage.key_ages import record_key_ages
 
 _MAX_RECONCILE_ROUNDS = 20
 """Limit on the rounds for targets that are immediately due again, to prevent an endless loop."""
@@ -117,6 +118,7 @@ def run_once(
             map_targets(
                 lambda target: reconcile(context, target, request=get_request(target)), due_targets
             )
+    record_key_ages(context, resync_report.account)
     return RunResult(
         reports,
         unconfigured_reports,

@@ -11,6 +11,7 @@ from rotator.engine.storage.catalog import STORED_DOCUMENTS
 from tests.support.stand import Stand
 
 PLACEHOLDERS = {
+    "month": r"\d{4}-\d\d",
     "ledger": ".+",
     "customer_list": ".+",
     "period": r"\d{4}-W?\d\d",

@@ -14,6 +14,12 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.amounts import Amount, Period, parse_amount, reset_option
+from rotator.cli.common.compliance_output import (
+    UNLISTED_KEYS_NOTE,
+    compliance_to_json,
+    print_compliance,
+    print_compliance_csv,
+)
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import csv_option, json_option, parse_duration_option
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
@@ -30,9 +36,11 @@ from rotator.cli.output import (
     print_csv,
     print_json,
     print_table,
+    print_terminal_hint,
     short_hash,
     warn,
 )
+from rotator.config import Config
 from rotator.core.formatting import (
     format_age,
     format_exact_money,
@@ -44,9 +52,10 @@ from rotator.core.formatting import (
     pluralize,
 )
 from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limit_period_end
-from rotator.core.keys.owner import KeyOwner, KeyRole
+from rotator.core.keys.owner import describe_owner
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.spending.limits import count_against_limit
+from rotator.services.account.compliance import MAX_PERIOD, check_compliance
 from rotator.services.account.keys import (
     KeyLimitRequest,
     KeyListEntry,
@@ -63,6 +72,15 @@ _DEFAULT_IDLE_THRESHOLD = timedelta(days=90)
 _MAX_ROWS_ON_TERMINAL = 40
 
 
+def _parse_period(value: str) -> timedelta:
+    period = parse_duration_option(value)
+    if not timedelta() < period <= MAX_PERIOD:
+        raise click.BadParameter(
+            f"must be more than 0 and at most {MAX_PERIOD.days}d, such as 365d"
+        )
+    return period
+
+
 @click.group(invoke_without_command=True)
 @click.option(
     "--idle",
@@ -75,6 +93,12 @@ _MAX_ROWS_ON_TERMINAL = 40
     type=parse_duration_option,
     metavar="DURATION",
     help="Show only working keys that are older than this, such as 90d. Exit with 3 if there is one.",
+)
+@click.option(
+    "--since",
+    type=_parse_period,
+    metavar="DURATION",
+    help="With --older-than, check rotator's daily records of this past period, such as 365d.",
 )
 @click.option(
     "--unlimited", is_flag=True, help="Show only working keys that have no spending limit."
@@ -93,6 +117,7 @@ def keys(
     *,
     idle: timedelta | None,
     older_than: timedelta | None,
+    since: timedelta | None,
     unlimited: bool,
     key_file: Path | None,
     base_url: str,
@@ -119,16 +144,30 @@ def keys(
 
     \b
     Exit codes with --older-than:
-      0  no working key is older
+      0  no working key is older; with --since, none was in the whole period
       1  the workspaces or their keys could not be listed
-      3  a working key is older or of unknown age, or the listing was rejected
+      3  a working key is older or of unknown age, or the listing was rejected;
+         with --since, also if a key was older or the records leave days open
     """
     if ctx.invoked_subcommand is not None:
         return exit_codes.DONE
     if as_csv and as_json:
         raise click.UsageError("use --csv or --json, not both")
     may_skip = older_than is None  # a skipped workspace would make the exit code false evidence
-    if key_file is None and should_use_configuration(session):
+    is_configured = key_file is None and should_use_configuration(session)
+    if since is not None:
+        if older_than is None or idle is not None or unlimited:
+            raise click.UsageError(
+                "use --since with --older-than, and without --idle or --unlimited"
+            )
+        if not is_configured:
+            raise click.UsageError(
+                "--since reads the records in rotator's store, so it needs a configuration and no "
+                "--key-file. To start recording, run `rotator init --monitor` and `rotator run`"
+            )
+        config = network.override(session.load_config(lenient=True))
+        return _report_period(config, older_than, since, as_csv=as_csv, as_json=as_json)
+    if is_configured:
         config = network.override(session.load_config(lenient=True))
         entries = list_keys(config, terminal_caller(), may_skip=may_skip)
     else:
@@ -143,13 +182,32 @@ def keys(
         and (not unlimited or (entry.state == "works" and entry.key.limit is None))
     ]
     if as_json:
-        print_json({"keys": [_entry_fields(entry) for entry in matching]})
+        print_json({"keys": [_entry_fields(entry) for entry in matching], "compliance": None})
     elif as_csv:
         print_csv(_COLUMNS, ([*_entry_fields(entry).values()] for entry in matching))
     else:
         _print_table(matching, show_all=everything)
         _print_summary(entries, idle, older_than)
-    return exit_codes.ATTENTION if older_than is not None and matching else exit_codes.DONE
+    if older_than is None:
+        return exit_codes.DONE
+    print_note = print_terminal_hint if as_json or as_csv else echo
+    print_note(UNLISTED_KEYS_NOTE)
+    return exit_codes.ATTENTION if matching else exit_codes.DONE
+
+
+def _report_period(
+    config: Config, max_age: timedelta, period: timedelta, *, as_csv: bool, as_json: bool
+) -> int:
+    """Print the keys that were older than `max_age` during a period, and return the exit code."""
+    entries, report = check_compliance(config, terminal_caller(), max_age=max_age, period=period)
+    if as_json:
+        older = [_entry_fields(entry) for entry in entries if entry.works_beyond(max_age)]
+        print_json({"keys": older, "compliance": compliance_to_json(report)})
+    elif as_csv:
+        print_compliance_csv(report)
+    else:
+        print_compliance(report)
+    return exit_codes.DONE if report.is_compliant else exit_codes.ATTENTION
 
 
 def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
@@ -181,7 +239,7 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
         lines.append(
             line
             + [entry.workspace] * has_several_workspaces
-            + [_format_owner(entry.owner)] * has_owners
+            + [describe_owner(entry.owner)] * has_owners
         )
     # A target says more about a key than the long name that rotator generated for it.
     detail_columns = ("WORKSPACE", "NAME") if has_owners else ("WORKSPACE",)
@@ -189,18 +247,6 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
     if len(shown_entries) < len(entries):
         echo(f"... and {len(entries) - len(shown_entries)} more, see --all")
     echo()
-
-
-def _format_owner(owner: KeyOwner | None) -> str:
-    """Return the OWNER cell: the key's target with a note on its role, or "unknown"."""
-    if owner is None or owner.target is None:
-        return "unknown"
-    notes = {
-        KeyRole.OLD: " (old key)",
-        KeyRole.LEFT_BEHIND: " (left behind)",
-        KeyRole.OF_ANOTHER: " (another installation)",
-    }
-    return owner.target + notes.get(owner.role, "")
 
 
 def _print_summary(

@@ -70,6 +70,18 @@ class KeyOwners:
         return KeyOwner(KeyRole.LEFT_BEHIND if is_ours else KeyRole.OF_ANOTHER, marker.target)
 
 
+def describe_owner(owner: KeyOwner | None) -> str:
+    """Return a key's target with a note on its role, or "unknown"."""
+    if owner is None or owner.target is None:
+        return "unknown"
+    notes = {
+        KeyRole.OLD: " (old key)",
+        KeyRole.LEFT_BEHIND: " (left behind)",
+        KeyRole.OF_ANOTHER: " (another installation)",
+    }
+    return owner.target + notes.get(owner.role, "")
+
+
 def infer_owners_from_marker(
     key: IssuedKey, instance: str | None, targets: Collection[str]
 ) -> KeyOwners:

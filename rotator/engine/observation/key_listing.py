@@ -29,6 +29,7 @@ class AccountListing:
         keys_by_target: by target, the hashes of the keys that this installation created for it.
         copy_created_at: by target, when a copy of this installation last created a key of its own.
         workspace_errors: by workspace, the error for which it was skipped.
+        is_complete: whether it is known to cover every workspace of the account.
     """
 
     started_at: datetime
@@ -37,6 +38,7 @@ class AccountListing:
     keys_by_target: Mapping[str, tuple[str, ...]]
     copy_created_at: Mapping[str, datetime]
     workspace_errors: Mapping[str, ServiceError] = field(default_factory=dict)
+    is_complete: bool = False
 
     @classmethod
     def from_keys(

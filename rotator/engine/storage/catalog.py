@@ -14,6 +14,7 @@ from rotator.core.planner.kv_refresh import compute_refresh_time
 from rotator.core.target import parse_customer_ref
 from rotator.engine.context import Context, log
 from rotator.engine.storage.documents import write_document
+from rotator.engine.storage.key_ages import KEY_AGES_RETENTION, list_months
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.engine.storage.max_age_records import digest_target_name
 from rotator.engine.storage.usage_reports import list_recent_periods
@@ -29,6 +30,7 @@ STORED_DOCUMENTS = (
     "spend/delivery-$target",
     "spend/health",
     "spend/incidents",
+    "spend/key-ages-$month",
     "spend/keys",
     "spend/last-run",
     "spend/max-age-$digest",
@@ -80,6 +82,7 @@ def _read_version_lifetime(context: Context) -> timedelta | None:
 
 def _list_documents(context: Context, groups: Iterable[Group]) -> Iterator[str]:
     """Yield the name of each declared document that may exist and must not expire."""
+    now = context.clock.now()
     index = context.fleet.index
     targets = index.all_targets()
     # A removed target needs its records for as long as it has keys.
@@ -88,7 +91,8 @@ def _list_documents(context: Context, groups: Iterable[Group]) -> Iterator[str]:
         # The planner rewrites the ledgers, because a write here would extend a claim.
         "ledger": [],
         "customer_list": [f"{group.name}/{path}" for group in groups for path in group.members],
-        "period": list_recent_periods(context.clock.now()),
+        "period": list_recent_periods(now),
+        "month": list_months(now - KEY_AGES_RETENTION, now),
         "target": sorted(name for name in names if parse_customer_ref(name) is None),
         "digest": [digest_target_name(target) for target in targets if target.policy.max_age],
     }

@@ -162,9 +162,16 @@ def list_keys(
         with access.open_issuer() as issuer:
             return _list_entries(issuer, None, caller, may_skip=may_skip)
     with open_runtime(access, Mode.KEYS, caller) as runtime:
-        return _list_entries(
-            runtime.issuer, _try_find_owners(runtime, caller), caller, may_skip=may_skip
-        )
+        return list_keys_with_owners(runtime, caller, may_skip=may_skip)
+
+
+def list_keys_with_owners(
+    runtime: Runtime, caller: Caller, *, may_skip: bool
+) -> list[KeyListEntry]:
+    """Return what `list_keys` returns for a configuration, through a runtime that is open."""
+    return _list_entries(
+        runtime.issuer, _try_find_owners(runtime, caller), caller, may_skip=may_skip
+    )
 
 
 def change_key_state(

@@ -276,10 +276,12 @@ def test_older_than_lists_the_old_working_keys_and_exits_with_3() -> None:
     assert table.stdout.splitlines()[3:] == [
         "The account has 3 keys; 2 can be used.",
         "Older than 90d: 1 of the working keys.",
+        "Not checked: management keys and OAuth keys, which OpenRouter does not list.",
     ]
     assert compliant.stdout.splitlines() == [
         "The account has 3 keys; 2 can be used.",
         "No working key is older than 97d.",
+        "Not checked: management keys and OAuth keys, which OpenRouter does not list.",
     ]
 
 

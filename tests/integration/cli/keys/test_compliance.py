@@ -1,0 +1,139 @@
+"""``rotator keys --older-than --since`` reports on the records that each day's run has stored."""
+
+from __future__ import annotations
+
+import csv
+import io
+from datetime import timedelta
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.deployment.guides import blocks
+from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
+from tests.repo.documented_commands import run
+from tests.support.stand import eventually
+from tests.support.unmanaged import make_key
+
+POLICY = 'every = "75d"\nmax_age = "80d"\ngrace = "4d"'
+RULE = ("keys", "--older-than", "90d", "--since")
+
+
+@pytest.fixture(autouse=True)
+def _one_clock(request, fixed_date, monkeypatch):
+    stand = request.getfixturevalue("embedded" if "embedded" in request.fixturenames else "stand")
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+
+
+def run_and_wait(stand, days):
+    result = stand.call("run", "--once")
+    assert result.exit_code in (0, 3), result.output
+    stand.times.shift += timedelta(days=days)
+
+
+def delete(stand, key):
+    stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", key)
+
+
+def count_writes(stand):
+    secrets = dict(stand.sandbox.vault.secrets)
+    return sum(len(versions) for path, versions in secrets.items() if "key-ages" in path)
+
+
+@pytest.mark.slow
+def test_one_command_finds_the_three_breaches_of_a_year(embedded) -> None:
+    embedded.write(["stuck", "held"], policy=POLICY)
+    unmanaged = make_key(embedded, "notebook")
+    run_and_wait(embedded, 3)
+    in_use = embedded.served("stuck")
+    held = embedded.served("held")
+    embedded.call("hold", "held", "--why", "freeze")
+    for day in range(3, 366, 3):
+        embedded.sandbox.account.spend(in_use if day < 120 else embedded.served("stuck"), 1)
+        embedded.sandbox.account.spend(embedded.served("held"), 1)
+        if day == 111:
+            embedded.call("release", "held")
+        if day == 201:
+            delete(embedded, unmanaged)
+        run_and_wait(embedded, 3)
+    assert embedded.call("keys", "--older-than", "90d").exit_code == 0
+    breaches = embedded.document(*RULE, "365d", code=3)["compliance"]["breaches"]
+    owners = {breach["hash"]: breach["target"] for breach in breaches}
+    assert owners == {in_use: "stuck", held: "held", unmanaged: None}
+    assert max(breach["greatest_age_days"] for breach in breaches) == 198.1
+    print(embedded.call(*RULE, "365d").output)
+
+
+@pytest.mark.slow
+def test_a_clean_year_with_a_run_every_third_day_passes(embedded, monkeypatch) -> None:
+    monkeypatch.chdir(embedded.folder)
+    embedded.write(policy=POLICY)
+    for _ in range(0, 366, 3):
+        run_and_wait(embedded, 3)
+        embedded.sandbox.account.spend(embedded.served(), 1)
+    assert "The records cover the whole period." in embedded.call(*RULE, "365d").stdout
+    for line in "".join(blocks("compliance.md")).splitlines():
+        assert "OAuth" in run(embedded, line).output
+
+
+def test_deleted_keys_are_reported_in_each_format(stand) -> None:
+    stand.write([])
+    keys = [make_key(stand, "=1+1") for _ in range(21)]
+    stand.times.shift += timedelta(days=100)
+    first_day = stand.times().date()
+    run_and_wait(stand, 1)
+    for key in keys:
+        delete(stand, key)
+    text = stand.call(*RULE, "3d").stdout
+    assert "at least 20 keys broke the 90d rule" in text
+    assert f"unrecorded: {first_day - timedelta(days=2)} to {first_day}." in text
+    assert f"begin on {first_day}." in text
+    table = stand.call(*RULE, "3d", "--csv")
+    rows = list(csv.DictReader(io.StringIO(table.stdout)))
+    assert [(row["name"], row["greatest_age_days"]) for row in rows] == [("'=1+1", "100.1")] * 20
+    assert (table.exit_code, "at least" in table.stderr, "OAuth" in table.stderr) == (3, True, True)
+    assert_same_shape(stand.document(*RULE, "3d", code=3), SHOWN["keys"])
+
+
+def test_a_day_gets_one_record_and_only_from_a_complete_listing(stand) -> None:
+    stand.install()
+    stand.sandbox.account.add_workspace("Research", "research")
+    stand.write([])
+    for failure in ({"path": "*/workspaces"}, {"path": "*/keys", "count": 2}):
+        stand.sandbox.faults.add(
+            Fault(kind=FaultKind.ERROR, api="openrouter", status=400, **failure)
+        )
+        assert stand.call("run", "--once").exit_code == 0
+    result = stand.call(*RULE, "1d")
+    assert (result.exit_code, "The period has no records" in result.stdout) == (3, True)
+    run_and_wait(stand, 0)
+    run_and_wait(stand, 2)
+    assert count_writes(stand) == 1
+    assert stand.call(*RULE, "1d").exit_code == 0
+
+
+def test_the_daemon_stores_the_record(stand) -> None:
+    stand.start("run")
+    eventually(lambda: count_writes(stand), "the record is stored")
+
+
+def test_unusable_records_prove_nothing_and_do_not_fail_a_run(stand) -> None:
+    run_and_wait(stand, 2)
+    stand.sandbox.vault.write(f"rotator/spend/key-ages-{stand.times():%Y-%m}", {"records": 1})
+    damaged = stand.call(*RULE, "1d")
+    assert (damaged.exit_code, "is damaged" in damaged.stderr) == (3, True)
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*/key-ages-*", status=400, count=None)
+    )
+    assert stand.call("run", "--once").exit_code == 0
+    unreadable = stand.call(*RULE, "1d")
+    assert (unreadable.exit_code != 0, unreadable.stdout) == (True, "")
+
+
+@pytest.mark.parametrize(
+    "words", ["0s", "9999d", "1d --unlimited", "1d --idle 7d", "1d --key-file /dev/null"]
+)
+def test_a_request_that_would_prove_less_than_it_seems_is_refused(stand, words) -> None:
+    assert stand.call(*RULE, *words.split()).exit_code == 2
+    assert stand.call("keys", "--since", "1d").exit_code == 2
