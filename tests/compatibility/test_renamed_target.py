@@ -1,0 +1,51 @@
+"""0.7.0 works with the ledgers that a rename leaves, and its own renames stay as they are."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.compatibility.stages import Program
+from tests.support.application import NAME, Application
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def app(embedded):
+    """A held target with an imported old key and one that rotator created."""
+    app = Application(embedded)
+    app.configure(app.hook("restart", target="*"))
+    app.run("rotate", NAME)
+    app.run("rotate", NAME)
+    app.run("hold", NAME, "--why", "maintenance")
+    app.take_log()
+    return app
+
+
+def rename(app, old, new):
+    config = app.stand.path
+    config.write_text(config.read_text().replace(f'name = "{old}"', f'name = "{new}"'))
+
+
+def test_the_previous_release_keeps_the_hold_under_either_name(app, released):
+    previous = Program(app.stand, released(7))
+    key = app.key()
+    rename(app, NAME, "web")
+    app.run("run", "--once")
+    for name in ("web", NAME):
+        rename(app, "web", name)
+        previous.do("run --once")
+        assert "maintenance" in previous.run("status", name).stdout
+    previous.do("audit verify")
+    assert (app.key(), app.take_log()) == (key, [])
+    assert app.stand.works(app.first)
+
+
+def test_an_earlier_rename_inherits_nothing_but_an_emergency_finds_its_old_keys(app, released):
+    rename(app, NAME, "web")
+    Program(app.stand, released(7)).do("run --once")
+    app.run("run", "--once")
+    (target,) = app.stand.document("status", "web")["targets"]
+    assert (target["state"], target["retiring"]) == ("ok", [])
+    app.run("rotate", "web", "--compromised", "--yes")
+    assert not app.stand.works(app.first)
