@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from rotator.config.generator import IMPORTED_FROM_COMMENT, render_string, render_strings
-from rotator.config.parsers import parse_absolute_path
+from rotator.config.parsers import expand_home, parse_absolute_path
 from rotator.config.targets import DEFAULT_POLICY_NAME, HookTable
 from rotator.config.toml_edit import (
     find_line_end,
@@ -99,8 +99,14 @@ def read_hook_labels(text: str) -> tuple[str, ...]:
     lines, numbers = text.split("\n"), index_key_lines(text)
     labels: list[str] = []
     while (number := numbers.get(("hook", len(labels)))) is not None:
-        labels.append(lines[number - 1].partition("]]")[2].strip())
+        labels.append(_expand_label(lines[number - 1].partition("]]")[2].strip()))
     return tuple(labels)
+
+
+def _expand_label(comment: str) -> str:
+    """Return a label with ``~/`` expanded, as it is in the `files` that labels are compared with."""
+    home = render_string(expand_home("~/")).removesuffix('"')
+    return comment.replace(f'{_LABEL_PREFIX}"~/', _LABEL_PREFIX + home)
 
 
 def update_hook(text: str, index: int, hook: ShellHook) -> str:

@@ -75,16 +75,26 @@ def parse_credential_name(text: str) -> str:
     return text
 
 
-def parse_secret_path(text: str) -> Path:
-    """Return a path as `parse_absolute_path` does. A leading ``~/`` is this user's home directory."""
-    return parse_absolute_path(os.path.expanduser(text) if text.startswith("~/") else text)  # noqa: PTH111 - never raises
+def expand_home(path: str) -> str:
+    """Return a path with this user's home directory in the place of a leading ``~/``."""
+    return os.path.expanduser(path) if path.startswith("~/") else path  # noqa: PTH111 - never raises
+
+
+def parse_search_path(text: str) -> str:
+    """Validate the value of a ``PATH`` variable, and expand ``~/`` in each of its entries."""
+    return os.pathsep.join(map(expand_home, parse_single_line(text).split(os.pathsep)))
 
 
 def parse_absolute_path(text: str) -> Path:
-    """Return the text as a `Path` if it is one line and starts with a slash. It need not exist.
+    """Return the text as a `Path` if it is one line and starts with / or ~/. It need not exist.
 
     Unlike other text, a path may contain any kind of space, because input methods produce them.
     """
+    text = expand_home(text)
+    if text.startswith("~/"):
+        raise ValueError(
+            "starts with ~/, but this user has no home directory: write an absolute path"
+        )
     for character in text:
         if not character.isprintable() and unicodedata.category(character) != "Zs":
             name = f"U+{ord(character):04X} {unicodedata.name(character, '')}".strip()
@@ -92,7 +102,7 @@ def parse_absolute_path(text: str) -> Path:
     if text != text.strip():
         raise ValueError("must be one line of text without leading or trailing spaces")
     if not text.startswith("/"):
-        raise ValueError("must be an absolute path, which starts with /")
+        raise ValueError("must be an absolute path, which starts with / or ~/")
     return Path(text)
 
 

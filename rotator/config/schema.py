@@ -172,6 +172,7 @@ SingleLine = Annotated[str, string_validator(parsers.parse_single_line, "text")]
 Name = Annotated[str, string_validator(parsers.parse_name, "prod")]
 Url = Annotated[str, string_validator(parsers.parse_url, "https://vault.example.com:8200")]
 AbsolutePath = Annotated[Path, string_validator(parsers.parse_absolute_path, "/etc/rotator/ca.pem")]
+SearchPath = Annotated[str, string_validator(parsers.parse_search_path, "/usr/bin:/bin")]
 AuthMount = Annotated[str, string_validator(parsers.parse_auth_mount, "approle")]
 VaultPath = Annotated[str, string_validator(parsers.parse_vault_path, "secret/apps/billing")]
 
@@ -195,7 +196,7 @@ class SecretSource(ConfigTable):
     """A reference to a secret, never the secret itself. Exactly one of the fields is set."""
 
     file: (
-        Annotated[Path, string_validator(parsers.parse_secret_path, "/run/secrets/key")] | None
+        Annotated[Path, string_validator(parsers.parse_absolute_path, "/run/secrets/key")] | None
     ) = None
     env: (
         Annotated[str, string_validator(parsers.parse_environment_name, "MANAGEMENT_KEY")] | None

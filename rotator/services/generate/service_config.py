@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import stat
+import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
@@ -11,9 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from rotator.config import Config, SecretSource, parse
+from rotator.config.parsers import expand_home, parse_search_path
 from rotator.config.schema import AppRoleAuth, TokenAuth
 from rotator.config.toml_edit import set_value
 from rotator.config.toml_positions import KeyPath
+from rotator.config.validation import iter_values
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.generate.files import GeneratedFile
 from rotator.services.generate.host_paths import (
@@ -26,6 +29,7 @@ from rotator.services.generate.references import find_secret_references, format_
 
 _AUTH = ("vault", "auth")
 _MANAGEMENT_KEY = ("openrouter", "management_key")
+_PATH_SETTINGS = frozenset({"ca_cert", "client_cert", "client_key", "directory", "file", "path"})
 _RENEWED_SECRETS = frozenset({(*_AUTH, "token"), (*_AUTH, "jwt")})
 """Another program renews these files, so a copy of them would expire."""
 
@@ -64,6 +68,7 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
     text = config.source.read_text(encoding="utf-8-sig")
     for path, value in _plan_changes(config, platform, keep_token=keep_token):
         text = set_value(text, path, value)
+    text = _expand_home_paths(text)
     adapted = parse(text.encode(), config.source)
     list_path_steps = list_systemd_steps if platform is Platform.SYSTEMD else list_container_steps
     steps = (*_list_steps(config, adapted), *list_path_steps(adapted))
@@ -75,6 +80,23 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
             f"the AppRole login is kept: to use the pod's service account instead, replace it in [vault] with `{setting}`",
         )
     return ServiceConfig(GeneratedFile("config.toml", text), steps)
+
+
+def _expand_home_paths(text: str) -> str:
+    """Return the text with absolute paths for ``~/``, because the service runs as another user."""
+    for path, value in iter_values(tomllib.loads(text)):
+        if not isinstance(value, str):
+            continue
+        match path:
+            case ("hook", _, "path"):
+                expanded = parse_search_path(value)
+            case ("hook", _, "call", 0) | ("target", _, "files" | "imported_from", _):
+                expanded = expand_home(value)
+            case _:
+                expanded = expand_home(value) if path[-1] in _PATH_SETTINGS else value
+        if expanded != value:
+            text = set_value(text, path, expanded)
+    return text
 
 
 def describe_exposure(config: Config, copy: Path) -> str | None:
