@@ -18,6 +18,7 @@ from rotator.core.model.snapshot import ProcessIdentity, Snapshot
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
+from rotator.daemon.spending_watch import SpendingWatcher
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import poll_key_listing
@@ -61,6 +62,7 @@ class AccountWatcher:
         reconciler: Reconciler,
         read_identity: Callable[[], ProcessIdentity],
         sync_customers: Callable[[], object] = lambda: None,
+        spending_watcher: SpendingWatcher | None = None,
         poll_expiry: Callable[[], object] = lambda: None,
     ) -> None:
         """Create both jobs, without starting them.
@@ -68,11 +70,13 @@ class AccountWatcher:
         Args:
             read_identity: reads this installation's current identity from Vault.
             sync_customers: updates the set of targets from the customer lists, before each resync.
+            spending_watcher: receives each listing last, so that it cannot delay a reconcile.
             poll_expiry: looks up when rotator's credentials expire, after each complete resync.
         """
         self._state = state
         self._sync_customers = sync_customers
         self._poll_expiry = poll_expiry
+        self._spending_watcher = spending_watcher
         self._reconciler = reconciler
         self._read_identity = read_identity
         self._next_listing_at = self._rate_limited_at = float("-inf")
@@ -176,6 +180,13 @@ class AccountWatcher:
             return
         for name in changed_targets:
             self._reconciler.enqueue(name, listing)
+        self._publish_spending(context, listing, is_resync=False)
+
+    def _publish_spending(
+        self, context: Context, listing: AccountListing | None, *, is_resync: bool
+    ) -> None:
+        if self._spending_watcher is not None and listing is not None:
+            self._spending_watcher.record_listing(context, listing, is_resync=is_resync)
 
     def _collect_key_alerts(self, context: Context, listing: AccountListing) -> dict[str, AlertSet]:
         """Return the alerts about the unmanaged and exempt keys of a listing."""
@@ -225,6 +236,7 @@ class AccountWatcher:
         self._last_key_counts = key_counts
         self._poll_expiry()
         state.resynced_at = state.clock.now()
+        self._publish_spending(context, report.account, is_resync=True)
 
     def _resync_all_targets(self, context: Context) -> ResyncReport:
         """Close interrupted audit intents, resync on the worker pool, and return the report.

@@ -1,0 +1,103 @@
+"""What the daemon collects about the whole account for its status page, and when."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from datetime import timedelta
+
+import pytest
+
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.harness import ShiftedClock, running, wait_until_resynced, web_views
+from tests.integration.daemon.http_server import table
+from tests.support.stand import PATIENT, eventually
+
+pytestmark = pytest.mark.usefixtures("fixed_date")
+
+PUBLIC = "0.0.0.0"  # noqa: S104 - only a setting: these tests start no web server
+
+
+@pytest.fixture(autouse=True)
+def _spending_in_another_workspace(stand, fixed_date, monkeypatch):
+    for name, value in stand.environment.items():
+        monkeypatch.setenv(name, value)
+    account = stand.sandbox.account
+    body = {"name": "skunkworks", "workspace_id": account.add_workspace("Lab", "lab")}
+    stand.times.shift = -timedelta(days=1)
+    key = account.create_key(f"Bearer {stand.sandbox.management_key}", body)["data"]["hash"]
+    account.spend(key, 7.25, model="lab/model")
+    stand.times.shift = timedelta()
+
+
+def inject(stand, kind=FaultKind.LATENCY, seconds=0, **options):
+    """Add a fault to the route, by default a harmless one. Return a function that counts its hits."""
+    faults = stand.sandbox.faults
+    number = faults.add(Fault(kind=kind, path="*/activity", count=None, seconds=seconds, **options))
+    return lambda: faults.hits(number)
+
+
+def read_page(daemon):
+    eventually(lambda: not daemon.state.watchdog.activities(), "the jobs have finished")
+    daemon._spending_watcher._activity_job.join(60)
+    return web_views(daemon)[0].render({}).decode()
+
+
+@contextmanager
+def resynced(stand, http):
+    stand.write(more=http, **PATIENT)
+    with running(stand, ShiftedClock()) as daemon:
+        wait_until_resynced(daemon)
+        yield daemon
+
+
+def list_keys_after(daemon, **delay):
+    daemon.state.clock.shift += timedelta(**delay)
+    daemon._account_watcher._poll_key_listing()
+    return read_page(daemon)
+
+
+@pytest.mark.parametrize(
+    ("http", "is_shown"),
+    [
+        (table(), True),
+        (table(host=PUBLIC, more="page = true\nshow_account = true"), True),
+        (table(host=PUBLIC, more="page = true"), False),
+        (table(host=PUBLIC, more="show_account = true"), False),
+        ("", False),
+    ],
+    ids=["loopback", "allowed", "public page", "no page", "no server"],
+)
+def test_the_account_is_requested_and_shown_only_where_that_is_allowed(stand, http, is_shown):
+    count_requests = inject(stand)
+    with resynced(stand, http) as daemon:
+        eventually(lambda: daemon.state.credit, "the credits were read")
+        page = read_page(daemon)
+    assert [text in page for text in ("skunkworks", "lab/model", "$992.75")] == [is_shown] * 3
+    assert count_requests() == is_shown
+
+
+def test_a_failure_is_shown_beside_the_rest_and_retried_after_an_hour(stand):
+    count_requests = inject(stand, FaultKind.ERROR)
+    with resynced(stand, table()) as daemon:
+        page = read_page(daemon)
+        assert "by day and model is unavailable" in page
+        assert "The only target is healthy" in page
+        assert 'class="notice' not in page
+        # This listing covers only the default workspace.
+        assert "skunkworks" in list_keys_after(daemon, minutes=50)
+        assert count_requests() == 1
+        stand.sandbox.faults.clear()
+        page = list_keys_after(daemon, minutes=11)
+        assert "lab/model" in page
+        assert "by day and model is unavailable" not in page
+
+
+def test_a_hanging_request_delays_no_rotation(stand):
+    count_requests = inject(stand, seconds=600)
+    with resynced(stand, table()) as daemon:
+        eventually(count_requests, "the activity is requested")
+        first = stand.served()
+        daemon.rotate_all()
+        eventually(lambda: stand.served() != first, "the key is rotated")
+        assert (daemon.state.activity, daemon.state.activity_error) == (None, None)
+        stand.sandbox.faults.clear()
