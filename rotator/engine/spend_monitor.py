@@ -24,6 +24,7 @@ from rotator.core.spending.usage import format_period_name
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.observation.known_files import read_optional_record
 from rotator.engine.storage.audit import append_audit_event, audit_attention
 from rotator.engine.storage.usage_reports import load_usage, read_period_usage
 from rotator.errors import AuditUnavailableError, ServiceError
@@ -141,7 +142,7 @@ def poll_spend_anomalies(context: Context) -> dict[str, str]:
 def collect_key_alerts(
     context: Context, snapshots: Iterable[Snapshot], account: AccountListing, *, unmanaged: bool
 ) -> dict[str, AlertSet]:
-    """Return the alerts about exempt keys, and optionally unmanaged keys, without any request.
+    """Return the alerts about exempt keys, and optionally unmanaged keys, from a listing.
 
     A subject that the listing does not cover is left out, so that its alerts stay as they are.
     The priority of an alert about an unmanaged key is the key's spending in this month.
@@ -176,7 +177,13 @@ def _is_unmanaged(context: Context, key: IssuedKey) -> bool:
         marker.installation != context.identity.installation or index.find_target(marker.target)
     ):
         return False
-    return not (index.other_targets_serving(key.hash, "") or index.peer_entries("", [key.hash]))
+    if index.is_tracked_by_configured_target(key.hash):
+        return False
+    # Another configuration may have a target that this one lacks, unless `remove` has kept the key.
+    entries = index.peer_entries("", [key.hash]).get(key.hash, ())
+    with suppress(ServiceError):
+        return all(key.hash in read_optional_record(context, old.target).kept for old in entries)
+    return False
 
 
 def _estimate_daily_spend(context: Context) -> float:

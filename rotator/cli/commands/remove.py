@@ -97,6 +97,11 @@ def _print_file_preview(plan: RemovePlan, removal: FileRemoval) -> None:
             "OpenRouter, put it into the file, and restart the application. To have that key "
             f"rotated, run `rotator add {shlex.quote(removal.file)}` afterwards"
         )
+    for hook in removal.stranded_hooks:
+        warn(
+            f"the hook `{hook}` will fail, because its directory is gone. `rotator add` did not "
+            f"write it for this file, so correct or delete it in {plan.config.source}"
+        )
     for file in removal.unrestarted:
         warn(
             f"no restart command is left for {file}. If its application needs one, run "

@@ -100,14 +100,17 @@ def plan_add(given: PlanInput) -> AddPlan:
     for plan in plans:
         warnings += list_move_warnings(plan, _list_files(given, plan.name))
         warnings += _list_push_warnings(plan)
-        warnings += _list_former_file_warnings(given.inventory, plan)
+        warnings += _list_removed_target_warnings(given.inventory, plan)
     return AddPlan(plans, warnings=tuple(dict.fromkeys(warnings)))
 
 
-def _list_former_file_warnings(inventory: Inventory, plan: TargetPlan) -> Iterator[str]:
-    """Yield a warning for each file that has a removed target's key, and is not added again."""
-    if (stored := inventory.store.targets.get(plan.name)) is None:
+def _list_removed_target_warnings(inventory: Inventory, plan: TargetPlan) -> Iterator[str]:
+    """Yield a warning for a removed target's hold, and for each omitted file that has its key."""
+    if plan.origin is not TargetOrigin.STORE:
         return
+    stored = inventory.store.targets[plan.name]
+    if stored.ledger and (hold := stored.ledger.hold) and not hold.is_expired(inventory.now):
+        yield f"{plan.name} is still on hold: to resume rotation, run `rotator release {plan.name}`"
     for file in stored.former_files:
         own = file.digests & {stored.served_key, *stored.old_keys}
         has_working_key = not all(map(inventory.describe_defect, own))

@@ -42,6 +42,7 @@ class FileRemoval:
         file: the removed file, as the configuration spells it.
         hooks: the command of each hook that is removed.
         kept_hooks: the command of each of the file's hooks that stays, with a file that needs it.
+        stranded_hooks: each hook that stays although it runs in the file's deleted directory.
         unrestarted: the remaining files for which no hook is left, if a hook is removed.
         is_unreadable: whether the file may exist, but its keys are unknown.
     """
@@ -50,6 +51,7 @@ class FileRemoval:
     file: str
     hooks: tuple[str, ...] = ()
     kept_hooks: tuple[tuple[str, str], ...] = ()
+    stranded_hooks: tuple[str, ...] = ()
     unrestarted: tuple[str, ...] = ()
     shared_key: SharedKey | None = None
     is_unreadable: bool = False
@@ -95,6 +97,12 @@ def remove_file(
         spellings[0],
         hooks=tuple(removed),
         kept_hooks=tuple(kept),
+        stranded_hooks=tuple(
+            editor.describe_hook(hook)
+            for index, hook in enumerate(config.hooks)
+            if index not in restarts and target.name in hook.targets
+            if hook.directory and is_gone(hook.directory) and _runs_above(hook, spellings[0])
+        ),
         unrestarted=remaining if removed and not has_hook else (),
     )
 

@@ -192,3 +192,18 @@ def test_a_postponement_outlasts_delete_version_after(stand: Stand) -> None:
     run(stand, days=8)
     run(stand, days=8)
     assert stand.value() == value
+
+
+def test_the_keys_that_remove_has_kept_are_reported_as_unmanaged(stand: Stand, sent) -> None:
+    stand.write(more=NOTIFY)
+    turn_on_warnings(stand)
+    run(stand)
+    old_hash = stand.served()
+    stand.call("rotate", "billing-api")
+    stand.call("hold", "billing-api", "--reason", "not restarted yet")
+    assert stand.call("remove", "billing-api", "--yes").exit_code == 0
+    assert (run(stand), sent) == (0, [])
+    for key_hash in (old_hash, stand.served()):
+        stand.sandbox.account.spend(key_hash, 60)
+    run(stand)
+    assert sent[0].count("Unmanaged key") == 2

@@ -354,3 +354,35 @@ def test_an_add_whose_new_key_was_lost_raises_no_alarm_and_can_be_repeated(user)
     assert_quiet_for_weeks(user)
     user.add(*command)
     assert user.stand.issued()[user.hash(user.served("ci"))]["limit"] == 50
+
+
+@pytest.mark.usefixtures("one_clock")
+def test_uninstall_spares_a_kept_old_key(user):
+    user.add(user.env, "--restart", "false")
+    served = rotate(user, "billing", code=3)
+    user.run("remove", "billing", "--yes")
+    user.wait(days=30)
+    user.run("uninstall", "--yes")
+    assert working(user) == {user.hash(user.key), served}
+
+
+@pytest.mark.usefixtures("one_clock")
+def test_status_first_advises_the_adoption_after_a_store_is_copied_back(user):
+    user.add(user.env)
+    shutil.copytree(user.store, user.home / "copy")
+    user.wait(days=31)
+    shutil.rmtree(user.store)
+    (user.home / "copy").rename(user.store)
+    user.wait(hours=1, code=None)
+
+    output = user.run("status", "billing", code=None)
+
+    assert f"untracked {user.hash(*user.keys_in(user.env))[:12]}" in output
+    assert "rotator adopt --all" in output.partition("keys disable")[0]
+
+
+def test_adding_a_held_target_again_says_that_the_hold_remains(user):
+    user.add(user.env)
+    user.run("hold", "billing", "--reason", "not restarted yet")
+    user.run("remove", "billing", "--yes")
+    assert "rotator release billing" in user.add(user.env)

@@ -139,3 +139,12 @@ def test_a_deleted_file_is_found_by_any_spelling(user, spelling):
     file.unlink()
     user.run("remove", spelling, "--yes")
     assert user.targets() == {"billing": [str(user.env)]}
+
+
+def test_the_operators_own_hook_stays_with_a_warning_if_its_directory_is_gone(user):
+    user.add(user.env)
+    user.add(blog := share_key(user), "--restart", "true")
+    user.config.write_text(re.sub(r"(?<=\[\[hook\]\]).*", "", user.config.read_text()))
+    shutil.rmtree(blog.parent)
+    assert "the hook `true` will fail" in user.run("remove", blog, "--yes")
+    assert user.commands() == ["true"]

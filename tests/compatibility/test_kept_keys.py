@@ -1,0 +1,31 @@
+"""0.7.0 works with what `remove` stores about a removed file and about kept keys."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.compatibility.stages import Program
+
+
+@pytest.mark.slow
+def test_the_previous_release_runs_after_a_removal_and_can_revoke_the_kept_keys(embedded, released):
+    def run(*arguments):
+        result = embedded.call(*map(str, arguments))
+        assert result.exit_code == 0, result.output
+
+    embedded.write(["app"])
+    key = embedded.make_key("shop")
+    shop, blog = (embedded.folder / f"{name}.env" for name in ("shop", "blog"))
+    for file in (shop, blog):
+        file.write_text(key)
+    run("add", shop, blog, "--yes")
+    run("rotate", "shop")
+    run("hold", "shop", "--reason", "not restarted yet")
+    for file in (blog, shop):
+        run("remove", file, "--yes")
+    previous = Program(embedded, released(7))
+
+    previous.do("run --once")
+    assert embedded.works(key)
+    previous.do("remove shop --revoke --yes")
+    assert not embedded.works(key)
