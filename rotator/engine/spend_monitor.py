@@ -154,7 +154,7 @@ def collect_key_alerts(
         served = ledger.served if ledger is not None and target.is_configured else None
         if served is not None and served.limit_kept and served.hash in account.keys:
             alerts[EXEMPT_SUBJECT_PREFIX + target.name] = build_exempt_key_alerts(
-                target, account.keys[served.hash], now
+                target, served, account.keys[served.hash], now
             )
     priorities: dict[str, dict[str, float]] = {}
     for key in account.keys.values() if unmanaged else ():

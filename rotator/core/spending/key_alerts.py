@@ -13,7 +13,9 @@ from rotator.core.keys.model import (
     find_invalid_reason,
     get_limit_period_start,
 )
+from rotator.core.ledger.model import ServedKey
 from rotator.core.spending.anomalies import describe_key_anomaly
+from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS, is_exemption_temporary
 from rotator.core.spending.limits import count_against_limit, resolve_limit
 from rotator.core.spending.thresholds import WARNING_THRESHOLDS_PERCENT
 from rotator.core.target import LimitReset, Target
@@ -65,7 +67,9 @@ def _check_unmanaged_key(key: IssuedKey, now: datetime) -> Iterator[tuple[str, s
         yield "runaway", f"{anomaly}, through BYOK. Its limit does not count BYOK"
 
 
-def build_exempt_key_alerts(target: Target, key: IssuedKey, now: datetime) -> dict[str, str]:
+def build_exempt_key_alerts(
+    target: Target, served: ServedKey, key: IssuedKey, now: datetime
+) -> dict[str, str]:
     """Return an alert, named after the period, if an exempt key exceeds the configured limit."""
     limit = resolve_limit(target.key, key)
     if _is_near_reset(limit.reset, now):
@@ -73,13 +77,21 @@ def build_exempt_key_alerts(target: Target, key: IssuedKey, now: datetime) -> di
     spent = count_against_limit(limit, key) or 0.0
     if limit.amount is None or spent <= limit.amount or find_invalid_reason(key, now) is not None:
         return {}
+    summary = (
+        f"{target.name}: has spent {format_money(spent)} of "
+        f"{format_limit(limit.amount, limit.reset)}. That limit is not enforced, because the "
+        "adopted key keeps its own limit"
+    )
+    if is_exemption_temporary(target, served):
+        advice = (
+            f"To stop the spending now, run `rotator customer suspend {target.name} --why TEXT`"
+        )
+        return {_name_limit_period(limit, now): f"{summary} {UNTIL_EXEMPTION_ENDS}. {advice}"}
     # An exempt key's spending never counts against the limit, so its successor starts from zero.
     period = " in this period" if limit.reset else ""
     return {
         _name_limit_period(limit, now): (
-            f"{target.name}: has spent {format_money(spent)} of "
-            f"{format_limit(limit.amount, limit.reset)}. That limit is not enforced, because the "
-            "adopted key keeps its own limit until it is replaced. "
+            f"{summary} until it is replaced. "
             f"`rotator rotate {target.name}` creates a new key that can spend up to "
             f"{format_exact_money(limit.amount)} more{period} and is then rejected, so raise `limit` "
             "first if the application needs more. The old key can still spend until it is disabled"

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.clock import shift_system_clock
 from tests.support.customers import GROUP, PLANS
-from tests.support.existing_keys import hash_of, make_key, record_of, run
+from tests.support.existing_keys import hash_of, import_rows, make_key, record_of, run
 from tests.support.stand import FIELD
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
@@ -58,3 +58,13 @@ def test_check_announces_the_end_in_a_large_group_too(stand, monkeypatch):
     output = run(stand, "check")
     assert "summary only" in output
     assert "customers/acme: the adopted key is exempt" in output
+
+
+def test_the_notification_does_not_advise_a_rotation_that_would_not_help(stand, receiver):
+    stand.environment["NOTIFY_URL"] = receiver.url
+    stand.write([], more=GROUP + '[notify]\nto = [{ env = "NOTIFY_URL" }]\n')
+    import_rows(stand, f"acme,{make_key(stand, 60)}")
+    run(stand, "run", "--once")
+    (notification,) = receiver.messages
+    assert "keeps its own limit until a reset" in notification["message"]
+    assert "rotator rotate" not in notification["message"]
