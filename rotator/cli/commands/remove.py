@@ -84,6 +84,13 @@ def remove(session: CliSession, *, name: str, revoke: bool, yes: bool) -> int:
     plan = remove_application(session.load_config(), name, confirm, caller, revoke=revoke)
     for line in _list_results(plan):
         echo(line)
+    if plan.policy_lines:
+        echo(
+            "`rotator vault-policy` no longer prints the following lines. Keep them in the policy "
+            "until the target's last old key is deleted:"
+        )
+    for line in plan.policy_lines:
+        echo(line, wrap=False)
     return exit_codes.DONE
 
 
