@@ -23,6 +23,7 @@ from rotator.engine.observation.ledgers import read_ledger
 from rotator.engine.observation.observe import Observation, build_ledger_only_snapshot, observe
 from rotator.engine.storage.delivery_records import update_optional_record
 from rotator.engine.storage.max_age_records import copy_max_age_record
+from rotator.engine.storage.vacated_ledgers import record_vacated
 from rotator.errors import RejectedError, ServiceError
 
 
@@ -78,9 +79,13 @@ def _vacate(context: Context, former: FormerLedger, heir: Ledger) -> None:
     snapshot = build_ledger_only_snapshot(context, target, former.observed, context.clock.now())
     observation = Observation(snapshot, context.clock.monotonic())
     attempt = ActionAttempt.start(context, observation, Reason.LEFT_BEHIND)
+    edit = VacateLedger(heir.first_seen)
     try:
-        attempt.edit_ledger(VacateLedger(heir.first_seen))
+        try:
+            attempt.edit_ledger(edit)
+        except RejectedError:
+            record_vacated(context, former.name, former.observed.version, edit)
     except (ActionFailedError, ServiceError) as error:
         log.warning("target %s: failed to record that it was renamed: %s", former.name, error)
     else:
-        context.fleet.index.update_from_ledger(former.name, attempt.observed_ledger.ledger)
+        context.fleet.index.update_from_ledger(former.name, edit.apply(former.ledger))

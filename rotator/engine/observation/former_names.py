@@ -9,10 +9,13 @@ from dataclasses import dataclass
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.snapshot import ObservedLedger
 from rotator.core.rules.renames import is_vacant
+from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET
 from rotator.core.target import SecretRef, Target, parse_customer_ref
 from rotator.engine.context import Context
 from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
 from rotator.engine.observation.secret_fields import extract_key
+from rotator.engine.storage.usage_reports import load_usage
+from rotator.engine.storage.vacated_ledgers import apply_vacated
 from rotator.errors import RejectedError
 from rotator.ports import SecretMetadata
 
@@ -100,11 +103,21 @@ def _index_names_by_secret(context: Context, *, refresh: bool) -> Mapping[Secret
         if not refresh and (cached := cache.get()) is not None:
             return cached
         names: dict[SecretRef, list[str]] = {}
-        with suppress(RejectedError):  # the listing is an optional rule of the Vault policy
-            for former in _read_unconfigured(context, match_ledger_names(context.ledgers, "*")):
-                names.setdefault(former.ledger.secret, []).append(former.name)
+        for former in _read_unconfigured(context, _list_known_names(context)):
+            names.setdefault(former.ledger.secret, []).append(former.name)
         cache.store(names)
         return names
+
+
+def _list_known_names(context: Context) -> list[str]:
+    """Return the names that may have a ledger."""
+    with suppress(RejectedError):
+        return match_ledger_names(context.ledgers, "*")
+    # Policies that were printed up to 0.7.0 allow no listing, but each run records the keys' targets.
+    with suppress(RejectedError):
+        if (usage := load_usage(context)) is not None:
+            return sorted({key.target for key in usage.keys.values()} - {UNMANAGED_KEYS_TARGET})
+    return []
 
 
 def _read_unconfigured(context: Context, names: Iterable[str]) -> Iterator[FormerLedger]:
@@ -113,7 +126,7 @@ def _read_unconfigured(context: Context, names: Iterable[str]) -> Iterator[Forme
         if parse_customer_ref(name) is not None or context.fleet.index.find_target(name):
             continue
         try:
-            observed = observe_ledger(context.ledgers, name)
+            observed = apply_vacated(context, name, observe_ledger(context.ledgers, name))
         except RejectedError:
             continue
         if observed.ledger is not None:

@@ -55,6 +55,7 @@ from rotator.engine.observation.secret_fields import (
 )
 from rotator.engine.storage.max_age_records import observe_max_age_record
 from rotator.engine.storage.usage_reports import load_usage
+from rotator.engine.storage.vacated_ledgers import apply_vacated
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError
 from rotator.secret import Secret
 
@@ -122,6 +123,8 @@ def observe(
     started_at = context.clock.monotonic()
     record = context.ledgers.read(ledger_document_name(target.name))
     observed_ledger = parse_ledger_record(record, lenient=context.allow_newer_ledgers)
+    if not target.is_configured:
+        observed_ledger = apply_vacated(context, target.name, observed_ledger)
     ledger = observed_ledger.ledger
     try:
         metadata = context.secrets.metadata(target.secret.path)

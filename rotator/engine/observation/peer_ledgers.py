@@ -16,6 +16,7 @@ from rotator.engine.fleet.caches import KeyLocations
 from rotator.engine.fleet.key_index import MAX_CANARY_KEYS
 from rotator.engine.observation.ledgers import parse_ledger_record
 from rotator.engine.observation.observe import observe_with_value
+from rotator.engine.storage.vacated_ledgers import apply_vacated
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.ports import KeySearch
 
@@ -244,7 +245,7 @@ def _read_peer_ledger(context: Context, name: str) -> Claim | None:
     raised.
     """
     record = context.ledgers.read(ledger_document_name(name))
-    observed = parse_ledger_record(record)
+    observed = apply_vacated(context, name, parse_ledger_record(record))
     context.fleet.index.update_from_ledger(name, observed.ledger)
     claim = observed.ledger.claim if observed.ledger is not None else None
     return claim if claim is not None and record.vault_time < observed.claim_expires_at() else None

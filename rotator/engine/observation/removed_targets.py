@@ -12,7 +12,8 @@ from rotator.core.target import Target, parse_customer_ref
 from rotator.engine.context import Context, log
 from rotator.engine.fleet.key_index import build_unconfigured_target
 from rotator.engine.observation.key_listing import AccountListing
-from rotator.engine.observation.ledgers import match_ledger_names, read_ledger
+from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
+from rotator.engine.storage.vacated_ledgers import apply_vacated
 from rotator.errors import RejectedError, ServiceError
 
 _MAX_REMOVED_CUSTOMERS = 200
@@ -87,7 +88,7 @@ def _read_ledgers(context: Context, names: Iterable[str]) -> Iterator[tuple[Targ
     """Index and yield each ledger with a stand-in for its target. Unusable ones are left out."""
     for name in names:
         try:
-            ledger = read_ledger(context.ledgers, name)
+            ledger = apply_vacated(context, name, observe_ledger(context.ledgers, name)).ledger
         except ServiceError as error:
             log_unreadable_target(name, error)
             continue

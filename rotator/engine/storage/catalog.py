@@ -34,6 +34,7 @@ STORED_DOCUMENTS = (
     "spend/keys",
     "spend/last-run",
     "spend/max-age-$digest",
+    "spend/renamed",
     "spend/so-far",
     "spend/told",
 )
