@@ -62,10 +62,9 @@ def test_one_command_finds_the_three_breaches_of_a_year(embedded) -> None:
     owners = {breach["hash"]: breach["target"] for breach in breaches}
     assert owners == {in_use: "stuck", held: "held", unmanaged: None}
     assert max(breach["greatest_age_days"] for breach in breaches) == 198.1
-    print(embedded.call(*RULE, "365d").output)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_clean_year_with_a_run_every_third_day_passes(embedded, monkeypatch) -> None:
     monkeypatch.chdir(embedded.folder)
     embedded.write(policy=POLICY)
