@@ -55,11 +55,9 @@ _STORE_TEMPLATE = """\
 [store]
 path = {path}    # the keys, and rotator's state"""
 
-PAGE_ADDRESS = "127.0.0.1:9464"
-
-_HTTP_TABLE = f"""\
+_HTTP_TEMPLATE = """\
 [http]
-listen = "{PAGE_ADDRESS}"    # the status page and the metrics, for this machine only"""
+listen = {listen}    # the status page and the metrics, for this machine only"""
 
 _COMMENT_WIDTH = 100
 _INLINE_CODE_PATTERN = re.compile(r"`[^`]*`")
@@ -101,7 +99,7 @@ class InitialConfig:
         ca_cert: the value for `openrouter.ca_cert`, or None.
         notes: remarks for the operator, which are written as comments.
         command: the command that writes the file.
-        serves_page: whether the daemon serves the status page at `PAGE_ADDRESS`.
+        listen: the value for `http.listen`, or None for no HTTP server.
     """
 
     instance: str
@@ -114,7 +112,7 @@ class InitialConfig:
     ca_cert: Path | None = None
     notes: tuple[str, ...] = ()
     command: str = "init"
-    serves_page: bool = False
+    listen: str | None = None
 
 
 def render_config(config: InitialConfig) -> str:
@@ -137,7 +135,7 @@ def render_config(config: InitialConfig) -> str:
     notes = [line for note in config.notes for line in _render_comment(note)]
     tables = (render_target(target) for target in config.targets)
     note_section = ["\n".join(["# What `rotator init` found:", *notes])] if notes else []
-    http = [_HTTP_TABLE] if config.serves_page else []
+    http = [_HTTP_TEMPLATE.format(listen=render_string(config.listen))] if config.listen else []
     return "\n\n".join([header.rstrip("\n"), *http, *note_section, *tables]) + "\n"
 
 

@@ -6,8 +6,9 @@ for removed targets, and retire their old keys.
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Collection, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from rotator.adapters.clock import SystemClock
 from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSearch
 from rotator.config import parse
 from rotator.config.generator import render_config
+from rotator.config.schema import HttpConfig
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.context import ledger_document_name
 from rotator.engine.installation import read_installation
@@ -40,6 +42,17 @@ EXISTING_INSTALLATION_ADVICE = (
     "[openrouter] table, add the line `[http]` at its end unless it has one, and run `rotator run`"
 )
 
+_MAX_PORTS_TRIED = 20
+
+
+def choose_listen_address() -> str:
+    """Return the default for `http.listen`, with the next free port if its own port is in use."""
+    default = HttpConfig().listen
+    for port in range(default.port, default.port + _MAX_PORTS_TRIED):
+        with suppress(OSError), socket.create_server((default.host, port)):
+            return f"{default.host}:{port}"
+    return f"{default.host}:{default.port}"  # `rotator run` reports the cause
+
 
 def configure_embedded_monitoring(
     file: Path,
@@ -47,6 +60,8 @@ def configure_embedded_monitoring(
     access: OpenRouterAccess,
     keys: Mapping[str, IssuedKey],
     console: InitConsole,
+    *,
+    listen: str,
 ) -> None:
     """Create the embedded store if it is missing, and write the configuration to `file`.
 
@@ -63,14 +78,19 @@ def configure_embedded_monitoring(
             )
     initial = access.build_initial_config(file, store, choose_instance(installation, keys))
     initial = access.save_credentials(initial, console.report)
-    text = render_config(replace(initial, serves_page=True))
+    text = render_config(replace(initial, listen=listen))
     parse(text.encode(), file)  # an unusable path must fail before the store is created
     write_secrets(store, {}, console.warn)
     write_config_file(file, text)
 
 
 def configure_vault_monitoring(
-    file: Path, access: InitAccess, keys: Mapping[str, IssuedKey], console: InitConsole
+    file: Path,
+    access: InitAccess,
+    keys: Mapping[str, IssuedKey],
+    console: InitConsole,
+    *,
+    listen: str,
 ) -> str:
     """Write the configuration to `file`, and return its `vault.state`. No secret is read.
 
@@ -82,7 +102,7 @@ def configure_vault_monitoring(
         state = _choose_state(vault, keys.values())
     initial = access.build_initial_config(file, build_vault_settings(access, state), state.instance)
     initial = access.save_credentials(initial, console.report)
-    write_config_file(file, render_config(replace(initial, serves_page=True)))
+    write_config_file(file, render_config(replace(initial, listen=listen)))
     return state.prefix
 
 

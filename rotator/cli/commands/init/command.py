@@ -51,6 +51,7 @@ from rotator.services.init.embedded import (
 from rotator.services.init.env_files import read_env_files
 from rotator.services.init.monitor import (
     EXISTING_INSTALLATION_ADVICE,
+    choose_listen_address,
     configure_embedded_monitoring,
     configure_vault_monitoring,
 )
@@ -339,28 +340,30 @@ def _validate_monitoring(file: Path, *, has_search: bool) -> None:
 def _init_monitoring(run: _InitRun, directory: str | None) -> int:
     """Run ``init --monitor`` with the embedded store in `directory`, or else with Vault."""
     console = TerminalConsole(run.file, run.connection_options)
+    listen = choose_listen_address()
     if directory is not None:
         store = _resolve_store(directory)
         _refuse_second_configuration(store, lambda _: EXISTING_INSTALLATION_ADVICE)
         access = run.resolve_openrouter_access()
         with exit_on_service_error():
             keys = fetch_account_keys(access, warn)
-        configure_embedded_monitoring(run.file, store, access, keys, console)
+        configure_embedded_monitoring(run.file, store, access, keys, console, listen=listen)
         state = str(store)
     else:
         access = run.resolve_vault_access()
         with exit_on_service_error():
             keys = fetch_account_keys(access, warn)
         try:
-            state = f"Vault, at {configure_vault_monitoring(run.file, access, keys, console)}"
+            prefix = configure_vault_monitoring(run.file, access, keys, console, listen=listen)
         except ServiceError as error:
             return _report_vault_error(error, access)
+        state = f"Vault, at {prefix}"
     echo(
         f"Wrote {run.file}, which monitors the account's {pluralize(len(keys), 'key')} and changes "
         f"none. rotator keeps its state in {state}."
     )
     is_found = run.is_exported or set_default(run.file)
-    print_monitoring_next_steps(run.file, access, config_is_found=is_found)
+    print_monitoring_next_steps(run.file, access, listen, config_is_found=is_found)
     return exit_codes.DONE
 
 

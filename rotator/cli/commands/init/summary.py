@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from rotator.cli.output import echo, warn
-from rotator.config.generator import PAGE_ADDRESS
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.services.init.access import InitAccess
@@ -91,14 +90,14 @@ def print_next_steps(
 
 
 def print_monitoring_next_steps(
-    file: Path, access: OpenRouterAccess, *, config_is_found: bool
+    file: Path, access: OpenRouterAccess, listen: str, *, config_is_found: bool
 ) -> None:
     """Print the command that shows the account, after ``init --monitor``."""
     echo()
     echo("Next, run:")
     echo()
     _print_exports(file, access, config_is_found=config_is_found)
-    echo(f"  rotator run    # then open http://{PAGE_ADDRESS}", wrap=False)
+    echo(f"  rotator run    # then open http://{listen}", wrap=False)
     echo()
     echo("To be notified of limits and unusual spending, see `rotator docs monitoring`.")
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import socket
+from functools import partial
+
 import pytest
 
 from rotator.config import load
+from rotator.config.schema import HttpConfig
 from rotator.sandbox.server import Sandbox
 from tests.integration.cli.init.newcomer import Newcomer
 
@@ -24,8 +28,8 @@ def test_monitoring_needs_no_edit_and_changes_no_key(newcomer, has_vault) -> Non
     newcomer.sandbox.vault.write("apps/chat", {"OPENROUTER_API_KEY": newcomer.make_key()})
     result = newcomer.call("--monitor")
     assert result.exit_code == 0, result.output
-    assert "http://127.0.0.1:9464" in result.stdout
     config = load(newcomer.file)
+    assert f"http://127.0.0.1:{config.http.listen.port}" in result.stdout
     assert (config.targets, config.warnings, config.http.listen.host) == ((), (), "127.0.0.1")
     assert config.openrouter.warn_unmanaged_keys
     assert (config.vault is not None) is has_vault
@@ -38,10 +42,9 @@ def test_monitoring_needs_no_edit_and_changes_no_key(newcomer, has_vault) -> Non
 
     again = newcomer.call("--monitor")
     assert (again.exit_code, "warn_unmanaged_keys" in again.stderr) == (2, True)
-    text = newcomer.file.read_text()
     newcomer.file.unlink()
     assert newcomer.call("--monitor").exit_code == 0
-    assert newcomer.file.read_text() == text  # so the recorded history continues
+    assert load(newcomer.file).backend == config.backend  # so the recorded history continues
 
 
 def test_the_vault_state_of_an_installation_with_targets_is_not_shared(newcomer) -> None:
@@ -68,3 +71,12 @@ def test_an_embedded_store_with_targets_is_refused(newcomer) -> None:
 def test_arguments_that_monitoring_cannot_use_are_refused(newcomer, words) -> None:
     assert newcomer.call("--monitor", *words).exit_code == 2
     assert not newcomer.file.exists()
+
+
+def test_the_page_gets_another_port_if_the_default_is_in_use(newcomer, monkeypatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        default = partial(HttpConfig, listen=f"127.0.0.1:{port}")
+        monkeypatch.setattr("rotator.services.init.monitor.HttpConfig", default)
+        assert newcomer.call("--monitor").exit_code == 0
+    assert load(newcomer.file).http.listen.port > port
