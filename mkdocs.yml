@@ -23,6 +23,7 @@ nav:
       - Monitoring and notifications: monitoring.md
       - Revoke a leaked key: leaked-key.md
       - Spending: spending.md
+      - Compliance: compliance.md
       - Back up and restore: backup.md
   - Customers:
       - Give each customer a key: customers.md

@@ -319,8 +319,8 @@ class OpenRouterConfig(ConfigTable):
     timeout: PositiveDuration = timedelta(seconds=60)
     """The timeout for one request."""
     warn_unmanaged_keys: StrictBool = False
-    """Whether to send the notifications about limits and unusual spending also for keys that no
-    target manages. `init` and `add` turn this on in a new configuration.
+    """Whether `spend`, and the notifications about limits and unusual spending, also cover keys that
+    no target manages. `init` and `add` turn this on in a new configuration.
     """
     proxy: ProxySetting | None = None
     """The URL of an HTTP proxy. If the proxy requires a password, use a reference to a secret that

@@ -145,6 +145,7 @@ NAMES_ONLY = {
     "rotator deliver NAME",
     "rotator rollback billing",
     "rotator demo",
+    "rotator init --monitor",
     "rotator keys limit",
     "rotator member",
     "rotator rotate --compromised",
