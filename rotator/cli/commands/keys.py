@@ -243,7 +243,13 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
         )
     # A target says more about a key than the long name that rotator generated for it.
     detail_columns = ("WORKSPACE", "NAME") if has_owners else ("WORKSPACE",)
-    print_table(header, lines, right_aligned=(4, 5, 6), detail_columns=detail_columns)
+    print_table(
+        header,
+        lines,
+        right_aligned=(4, 5, 6),
+        detail_columns=detail_columns,
+        shortened_columns=("WORKSPACE", "NAME", "OWNER"),
+    )
     if len(shown_entries) < len(entries):
         echo(f"... and {len(entries) - len(shown_entries)} more, see --all")
     echo()
