@@ -86,7 +86,14 @@ def _list_lines(report: ActivityReport, by: str) -> list[_Line]:
 
 
 def _report_to_json(report: ActivityReport, by: str) -> dict[str, Any]:
-    """Return the document that ``spend --by day --json`` and ``spend --by model --json`` print."""
+    """Return the document that ``spend --by day --json`` and ``spend --by model --json`` print.
+
+    Fields of spend --by day:
+        activity: a row for each `day`, oldest first. With `--by model`, each row has a `model`
+            instead, and the most expensive model is first
+        spent, byok, at_least: with `at_least`, the amounts are lower bounds, or null if unknown
+        incomplete_days: the days that [may lack some spending](spending.md#see-spending-by-day-and-model)
+    """
     start = datetime.combine(report.days[0], time(), UTC)
     return {
         "from": format_timestamp(start),

@@ -39,7 +39,7 @@ def test_the_samples_cover_exactly_the_commands_that_accept_json() -> None:
     # The samples keep the released name of the `customer` command.
     names = [re.sub(r"^customers? ", "member ", name) for name in names]
     shown = {name if name in SHOWN else name.rpartition(" ")[0] for name in names}
-    assert shown == set(SHOWN)
+    assert shown | {"spend --by day"} == set(SHOWN)
 
 
 def test_the_documented_table_lists_every_exit_code() -> None:
@@ -66,6 +66,7 @@ def test_json_output_has_the_shape_of_the_samples(stand: Stand) -> None:
     assert_same_shape(stand.document("history"), SHOWN["history"])
     assert_same_shape(stand.document("keys"), SHOWN["keys"])
     assert_same_shape(stand.document("spend"), SHOWN["spend"])
+    assert_same_shape(stand.document("spend", "--by", "day"), SHOWN["spend --by day"])
     assert_same_shape(stand.document("check", code=3), SHOWN["check"])
     assert_same_shape(stand.document("adopt", "billing-api"), SHOWN["adopt"])
     assert_same_shape(stand.document("customer", "add", "acme"), SHOWN["member"])
