@@ -48,9 +48,8 @@ def _require_recent(state: DaemonState, attempt: Attempt | None, operation: str)
     """Return the attempt if it is recent, and a failure if its job hangs or keeps crashing."""
     if attempt is not None and attempt.at < state.last_paused_at:
         attempt = None  # it says nothing about the time after the outage
-    settings = state.config.daemon
     age = state.awake_seconds - (attempt.at if attempt else state.last_paused_at)
-    if age <= max(settings.resync, settings.heartbeat).total_seconds() + _OVERDUE_SECONDS:
+    if age <= state.config.daemon.resync.total_seconds() + _OVERDUE_SECONDS:
         return attempt
     return Attempt(
         state.awake_seconds,

@@ -12,11 +12,10 @@ from rotator.daemon.notifications import (
     notify_audit_unavailable,
     notify_configuration_error,
     notify_failed_run,
-    notify_store_unavailable,
 )
 from rotator.engine.context import Context
 from rotator.engine.storage.liveness import read_last_run, write_liveness
-from rotator.errors import AuditUnavailableError, ConfigurationError, RotatorError, ServiceError
+from rotator.errors import AuditUnavailableError, ConfigurationError, RotatorError
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
@@ -61,19 +60,11 @@ def report_audit_failure(
 
 
 def report_run_failure(runtime: Runtime, caller: Caller, error: Exception) -> None:
-    """Notify of an error of the store now, and of any other once it lasts. A failure only warns."""
-    if runtime.notifier is None:
-        return
-    context = runtime.context(asks=False)
-    store_title = runtime.config.backend.kind.title
-    with _warning_on_failure(caller):
-        if isinstance(error, ServiceError) and error.is_store_error:
-            notify_store_unavailable(runtime.notifier, context, store_title, error)
-        elif isinstance(error, RotatorError):
-            notify_failed_run(runtime.notifier, context, store_title, str(error))
-        else:  # the message of an unknown exception may contain a secret
-            cause = f"unexpected {type(error).__name__}: run `rotator run --once` for details"
-            notify_failed_run(runtime.notifier, context, store_title, cause)
+    """Send a notification if the store is unavailable or runs keep failing. A failure only warns."""
+    if runtime.notifier is not None:
+        store_title = runtime.config.backend.kind.title
+        with _warning_on_failure(caller):
+            notify_failed_run(runtime.notifier, runtime.context(asks=False), store_title, error)
 
 
 def report_configuration_error(config: Config, caller: Caller, error: ConfigurationError) -> None:
