@@ -225,7 +225,10 @@ class AccountWatcher:
         state.resync_error = report.listing_error
         if report.listing_error is not None:
             if not state.stop.is_set():
-                _log.warning("resync incomplete, will retry once the account's keys can be listed")
+                _log.error(
+                    "resync incomplete, will retry once the account's keys can be listed: %s",
+                    report.listing_error,
+                )
             return
         key_counts = {"listed": report.key_count, "foreign": report.foreign_key_count}
         _log.log(

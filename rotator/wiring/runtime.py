@@ -451,6 +451,7 @@ def create_runtime(
                 resolve_proxy_url, config.openrouter.proxy, local_resolver, "openrouter.proxy"
             ),
             ca_cert=config.openrouter.ca_cert,
+            key_source=str(config.openrouter.management_key),
         ),
         ManagementKeyProvider(config.openrouter.management_key, resolver, rate_limiter, clock),
         clock,

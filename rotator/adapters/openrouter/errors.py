@@ -114,6 +114,7 @@ class RequestContext:
         credential: the credential that was sent, which is masked if the response echoes it.
         creates_key: whether the response may contain a new key, which must be masked.
         uses_management_key: whether the credential is the management key.
+        key_source: where the management key is stored, or "" if that is unknown.
     """
 
     operation: str
@@ -121,6 +122,7 @@ class RequestContext:
     credential: Secret
     creates_key: bool = False
     uses_management_key: bool = True
+    key_source: str = ""
 
 
 def is_known_no_op(result: RequestResult) -> bool:
@@ -175,7 +177,7 @@ def to_service_error(
         return TransientError(SERVICE, operation, detail, advice)
     if status == 401 and result.is_complete:
         if result.error is not None:
-            return management_key_error(operation, detail, status)
+            return management_key_error(context, detail, status)
         return UnauthorizedError(SERVICE, operation, detail, advice, status=status)  # from a proxy
     if status == 403 and result.error is not None and context.uses_management_key:
         advice = (
@@ -215,12 +217,13 @@ def _is_definite_rejection(response: OpenRouterResponse) -> bool:
 
 
 def management_key_error(
-    operation: str, cause: str, status: int | None = None
+    context: RequestContext, cause: str, status: int | None = None
 ) -> UnauthorizedError:
     """Return the error for an unusable management key, with advice on replacing it."""
     detail = f"the management key is rejected: {cause}"
-    advice = f"create a new management key at {MANAGEMENT_KEYS_URL}, and replace the current one"
-    return UnauthorizedError(SERVICE, operation, detail, advice, status=status)
+    step = f"store it in {context.key_source}" if context.key_source else "replace the current one"
+    advice = f"create a new management key at {MANAGEMENT_KEYS_URL}, and {step}"
+    return UnauthorizedError(SERVICE, context.operation, detail, advice, status=status)
 
 
 def route_unauthorized_error(

@@ -50,9 +50,8 @@ class OpenRouterProbe:
             UnauthorizedError: the management key cannot be sent in a header.
         """
         if not errors.is_header_safe(management_key):
-            raise errors.management_key_error(
-                "read the management key", "it contains invalid characters"
-            )
+            context = errors.RequestContext("read the management key", clock.now(), management_key)
+            raise errors.management_key_error(context, "it contains invalid characters")
         transport_config = TransportConfig(
             SERVICE, settings.base_url, settings.ca_cert, settings.proxy(), settings.advice
         )

@@ -112,6 +112,8 @@ def _run_once(session: CliSession, *, force: bool, as_json: bool) -> int:
         print_json(_result_to_json(result))
     else:
         _print_result(result, force=force)
+    if result.listing_error is not None:
+        print_failure(f"failed to list the account's keys: {result.listing_error}")
     if result.pending_rotations:
         warn(
             f"the rotation of {format_names(result.pending_rotations)} did not finish: "
@@ -163,8 +165,6 @@ def _print_result(result: SingleRunResult, *, force: bool) -> None:
             echo(line, color=STATE_STYLES.get(target.status.state))
     idle_count = f"; nothing to do for {idle}" if idle else ""
     echo(f"{pluralize(len(result.targets), 'target')}{idle_count}")
-    if result.listing_error is not None:
-        print_failure(f"failed to list the account's keys: {result.listing_error}")
     for target in result.unconfigured_targets:
         blocked = "an old key stays enabled" if target.status.blocked_findings else ""
         summary = ", ".join(filter(None, (summarize_actions(target.actions), blocked)))
