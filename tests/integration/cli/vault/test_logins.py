@@ -8,13 +8,16 @@ import subprocess
 import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import hvac
 import pytest
 
+from tests.deployment.guides import blocks
 from tests.integration.cli.leaked.harness import leaked, works
+from tests.support.clock import shift_system_clock
 from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer, free_port
 from tests.support.stand import FIELD, Stand, eventually
@@ -249,6 +252,55 @@ def test_check_shows_the_expiry_of_the_secret_id_or_warns_that_it_is_unknown(
     assert (unknown["ok"], unknown["warning"]) == (True, False)
     assert "the secret id's expiry was not checked" in unknown["detail"]
     assert f"auth/{role.mount}/role/rotator/secret-id/lookup" in unknown["detail"]
+
+
+@pytest.mark.slow
+def test_the_secret_id_of_the_documented_recipe_lives_90_days(
+    role: Role, real_vault: VaultServer, vault_binary: Path, prefix: str, tmp_path: Path
+) -> None:
+    # Other tests share this server, so the recipe gets its own mount and writes no policy.
+    recipe = blocks("security.md", "A login for rotator")[0].split("\n", 1)[1]
+    recipe = recipe.replace("auth enable", f"auth enable -path={prefix}")
+    recipe = recipe.replace("auth/approle", f"auth/{prefix}")
+    environment = {
+        "PATH": f"{vault_binary.parent}:{os.environ['PATH']}",
+        "HOME": str(tmp_path),
+        "VAULT_ADDR": real_vault.address,
+        "VAULT_TOKEN": real_vault.root_token,
+    }
+    subprocess.run(["sh", "-euc", recipe], env=environment, cwd=tmp_path, check=True)
+    secret_id = (tmp_path / "secret-id").read_text()
+    data = role.admin.auth.approle.read_secret_id("rotator", secret_id, mount_point=prefix)["data"]
+    start, end = (datetime.fromisoformat(data[f"{at}_time"]) for at in ("creation", "expiration"))
+    assert end - start == timedelta(days=90)
+
+
+def test_runs_notify_once_in_the_last_quarter_of_a_secret_id_unless_its_lookup_is_denied(
+    role: Role, real_vault: VaultServer, prefix: str, receiver, monkeypatch
+) -> None:
+    def count_notifications_after(days: int) -> int:
+        shift_system_clock(timedelta(days=days), monkeypatch.setattr)
+        result = role.stand.call("run", "--once", NOTIFY_URL=receiver.url)
+        assert result.exit_code == 0, result.output
+        assert "secret-id/lookup" not in result.output
+        return len(receiver.messages)
+
+    role.configure(real_vault, prefix, names=())
+    config = role.stand.path
+    config.write_text(f'{config.read_text()}\n[notify]\nto = [{{ env = "NOTIFY_URL" }}]\n')
+    role.admin.auth.approle.create_or_update_approle(
+        "rotator", secret_id_ttl="32d", mount_point=role.mount
+    )
+    role.file.write_text(role.secret_id())
+    assert count_notifications_after(days=23) == 0
+
+    policy = role.stand.call("vault-policy").stdout
+    role.admin.sys.create_or_update_policy(prefix, re.sub(r".*secret-id/lookup.*", "", policy))
+    assert count_notifications_after(days=2) == 0
+    role.admin.sys.create_or_update_policy(prefix, policy)
+    assert [count_notifications_after(days=1) for _ in range(2)] == [1, 1]
+    command = f"`vault write -f auth/{role.mount}/role/rotator/secret-id`"
+    assert command in receiver.messages[0]["message"]
 
 
 def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
