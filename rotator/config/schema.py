@@ -521,7 +521,7 @@ class NotifyConfig(ConfigTable):
     """The minimum interval between two notifications."""
     ping: SecretSource | None = None
     """A reference to the URL of a [dead man's switch](monitoring.md#detect-that-rotator-has-stopped).
-    rotator requests the URL after each completed run, and the daemon does so every five minutes.
+    While rotator can do its job, it requests the URL after each run, or every five minutes as a daemon.
     """
 
 

@@ -35,7 +35,7 @@ def service() -> None:
 @click.option(
     "--ping",
     metavar="URL",
-    help="Request this URL of a dead man's switch after each completed run.",
+    help="Request this URL of a dead man's switch after each run, while rotator can work.",
 )
 @_yes_option
 @pass_session

@@ -9,13 +9,14 @@ from rotator.config import Config
 from rotator.core.formatting import format_age, format_money
 from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model import checks
+from rotator.core.model.credential_expiry import EXPIRY_WARNING_PERIOD
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_todays_write_count
 from rotator.errors import ServiceError, UnauthorizedError
-from rotator.services.health_check.result import EXPIRY_WARNING_PERIOD, CheckResult, suggest_fix
+from rotator.services.health_check.result import CheckResult, suggest_fix
 from rotator.wiring import Runtime
 
 

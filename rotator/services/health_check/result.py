@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from rotator.core.formatting import format_age
 from rotator.core.model import checks
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.errors import VAULT, RejectedError, ServiceError, UnauthorizedError
-
-EXPIRY_WARNING_PERIOD = timedelta(days=14)
-"""How long before one of rotator's own credentials expires the check warns."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,10 +9,10 @@ from rotator.adapters.vault.client import CAPABILITY_LOOKUP_OPERATION
 from rotator.core.formatting import format_age, format_names
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.model import checks
+from rotator.core.model.credential_expiry import EXPIRY_WARNING_PERIOD
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import RejectedError, ServiceError
 from rotator.services.health_check.result import (
-    EXPIRY_WARNING_PERIOD,
     CheckResult,
     compare_clocks,
     suggest_fix,
