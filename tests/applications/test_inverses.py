@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from rotator.cli.app import cli
 from rotator.config import load
 from rotator.sandbox.openrouter import key_hash
-from tests.applications.model import RESTART, Application, Traffic, open_machine
+from tests.applications.model import RESTART, Application, Setup, Target, Traffic, open_machine
 from tests.support.loopback import Receiver
 from tests.support.schedulers import FakeMachine
 from tests.support.tiers import FULL
@@ -42,7 +42,9 @@ class User:
         shutil.copy(application.env_file, application.directory / "loaded")
 
     def create_application(self, name, key):
-        application = Application(name, self.machine.home / name, Traffic.BUSY)
+        application = Application(
+            Target(name, name, Setup.SHARED), self.machine.home / name, Traffic.BUSY
+        )
         self.start(application, key)
         self.running.append(application)
         return application
