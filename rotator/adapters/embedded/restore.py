@@ -115,16 +115,20 @@ class StagedStore:
                     damaged[path] = Secret(file.data.decode(errors="replace"))
         return SurvivingFiles(frozenset(intact), damaged)
 
-    def recreate_missing_files(self, paths: Iterable[str]) -> set[str]:
-        """Let `install` write the missing files of these secrets, and return their paths.
+    def find_missing_files(self, paths: Iterable[str]) -> set[str]:
+        """Return the paths of those secrets whose file the real store lacks."""
+        root = self._store.path
+        return {path for path in paths if not os.path.lexists(root / f"{path}{FILE_SUFFIX}")}
+
+    def recreate_files(self, paths: Iterable[str]) -> set[str]:
+        """Let `install` write the files of these secrets, and return those that the backup has.
 
         This is for secrets that no target uses, whose files no later run would write.
         """
+        query = "SELECT path, content FROM files WHERE path = ?"
         with self._open() as database, database.reading(_OPERATION) as connection:
             for path in paths:
-                if not os.path.lexists(self._store.path / f"{path}{FILE_SUFFIX}"):
-                    query = "SELECT path, content FROM files WHERE path = ?"
-                    self._missing_content.update(connection.execute(query, (path,)))
+                self._missing_content.update(connection.execute(query, (path,)))
         return set(self._missing_content)
 
     def install(self, now: datetime) -> Path | None:

@@ -95,6 +95,11 @@ def _describe_changes(config: Config, result: RestoreResult) -> Iterator[str]:
             f"Recreated from the backup: {_format_files(config, report.lost_files)}. If "
             "applications of other users read these files, grant them access again."
         )
+    if report.omitted_files:
+        yield (
+            f"Not recreated, because no target uses them: {_format_files(config, report.omitted_files)}. "
+            "If an application reads such a file, add its [[target]] to the configuration again."
+        )
     if result.replaced is not None:
         yield (
             f"What was replaced is in {result.replaced}. It may contain keys: delete it when you no "

@@ -61,6 +61,7 @@ class CatchUpReport:
             key may be one of the account's working keys that no target tracks.
         disabled_keys: the number of keys that are treated as leaked.
         lost_files: the paths of the secrets whose file is recreated.
+        omitted_files: the paths of removed targets' secrets whose file stays deleted.
         damaged_files: the paths of the secrets whose file is unusable, and is replaced.
     """
 
@@ -75,6 +76,7 @@ class CatchUpReport:
     forgotten: list[str] = field(default_factory=list)
     disabled_keys: int = 0
     lost_files: set[str] = field(default_factory=set)
+    omitted_files: set[str] = field(default_factory=set)
     damaged_files: set[str] = field(default_factory=set)
 
 
@@ -158,7 +160,12 @@ class _CatchUp:
         paths = dict.fromkeys(target.secret.path for target in targets)
         kept = self._list_kept_secrets() - paths.keys()
         surviving = staged.import_files(self._context.secrets, paths)
-        self._report.lost_files |= staged.recreate_missing_files(kept)
+        missing = staged.find_missing_files(kept)
+        # If other files have survived, a removed target's file was deleted on purpose.
+        if surviving.intact or missing != kept:
+            self._report.omitted_files = missing
+        else:
+            self._report.lost_files |= staged.recreate_files(missing)
         self._report.damaged_files.update(surviving.damaged)
         newer = [name for name in self._marked if not self._list_tracked(name)]
         fields = {target.secret for target in targets}

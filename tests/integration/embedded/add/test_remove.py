@@ -386,3 +386,13 @@ def test_adding_a_held_target_again_says_that_the_hold_remains(user):
     user.run("hold", "billing", "--reason", "not restarted yet")
     user.run("remove", "billing", "--yes")
     assert "rotator release billing" in user.add(user.env)
+
+
+def test_a_restore_names_a_kept_keys_file_that_stays_deleted(user):
+    user.add(user.env)
+    add_shop(user)
+    user.run("remove", "shop", "--yes")
+    user.run("store", "backup", "backup.db")
+    (user.store / "secret/shop.env").unlink()
+    output = user.run("store", "restore", "backup.db", "--yes")
+    assert "shop.env" in output.partition("Not recreated")[2]
