@@ -221,6 +221,7 @@ def test_every_workspace_is_listed_whatever_their_number(
 ) -> None:
     def handle(request: httpx.Request) -> httpx.Response:
         offset = int(request.url.params["offset"])
+        assert offset < max(count, 1), "the total shows that this page is empty"
         numbers = range(count)[offset : offset + size]
         data = [workspace(number) for number in numbers]
         return mock_response(200, {"data": data, "total_count": count})
