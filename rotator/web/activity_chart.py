@@ -140,9 +140,9 @@ def _stack_segments(
     for series in all_series:
         amount = series.amounts[index]
         # A refund has no height, so the other segments could rise above the axis.
-        height = min(y, 100 * max(0.0, amount) / top)
-        y -= height
-        segments.append(ChartSegment(series, amount, round(y, 2), round(height, 2)))
+        height = min(y, round(100 * max(0.0, amount) / top, 2))
+        y = round(y - height, 2)
+        segments.append(ChartSegment(series, amount, y, height))
     return segments
 
 

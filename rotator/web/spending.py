@@ -21,6 +21,8 @@ MAX_SPENDERS = 8
 _ROWS_FOR_TODAY = 2
 """Rows for today's largest spenders, because a new runaway does not lead the month yet."""
 
+_MIN_RISE_FACTOR = 2
+_MIN_RISE_USD = 10.0
 _MAX_NAME_CHARS = 60
 _FORECAST_BASIS_DAYS = 7
 _MAX_FORECAST_DAYS = 365
@@ -50,12 +52,14 @@ class SpenderRow:
         severity: how close the spender is to its limit, which determines the bar's color.
         width: the bar's width, which is the percentage of the limit that is spent.
         text: the spending against the limit.
+        rise: how today compares with the rest of the month if it is far higher, or "".
     """
 
     spender: Spender
     severity: Severity
     width: float
     text: str
+    rise: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +87,8 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
             figures.append(_build_credit_figure(state.credit, state.activity))
     elif not spenders:
         return None
-    rows = [_build_spender_row(spender) for spender in _select_largest(spenders)]
+    earlier_days = account.observed_at.day - 1 if account is not None else 0
+    rows = [_build_spender_row(spender, earlier_days) for spender in _select_largest(spenders)]
     return SpendingPanel(figures, rows, _summarize(spenders))
 
 
@@ -109,9 +114,14 @@ def _iter_totals(
         yield _build_total("Last 30 days", activity.total, f"{average} a day")
 
 
+def _format_figure(amount: float) -> str:
+    """Format an amount so that it fits half the width of a phone."""
+    return format_cents(amount) if amount < 100_000 else format_money(round(amount))
+
+
 def _build_total(label: str, spent: SpendAmount, *notes: str) -> SpendingFigure:
     byok = [f"plus {format_money(spent.byok)} BYOK"] if spent.byok else []
-    return SpendingFigure(label, format_cents(spent.credits), [*byok, *notes])
+    return SpendingFigure(label, _format_figure(spent.credits), [*byok, *notes])
 
 
 def _build_credit_figure(credit: CreditBalance, activity: ActivityReport | None) -> SpendingFigure:
@@ -125,7 +135,7 @@ def _build_credit_figure(credit: CreditBalance, activity: ActivityReport | None)
             days = int(credit.remaining / daily)
             duration = pluralize(days, "day") if days else "under a day"
             notes += [f"enough for {duration}", "at the recent rate"]
-    return SpendingFigure("Credits left", format_cents(max(0.0, credit.remaining)), notes)
+    return SpendingFigure("Credits left", _format_figure(max(0.0, credit.remaining)), notes)
 
 
 def _get_spent_today(spender: Spender) -> float:
@@ -167,7 +177,16 @@ def _format_count(spenders: Sequence[Spender]) -> str:
     return " and ".join(parts)
 
 
-def _build_spender_row(spender: Spender) -> SpenderRow:
+def _describe_rise(spender: Spender, earlier_days: int) -> str:
+    """Point out a runaway even after some days, when the anomaly alert takes its rate as usual."""
+    today = _get_spent_today(spender)
+    if not earlier_days or today < _MIN_RISE_USD:
+        return ""
+    average = max(0.0, spender.budget.spent_this_month - today) / earlier_days
+    return f"up from {format_money(average)} a day" if today > _MIN_RISE_FACTOR * average else ""
+
+
+def _build_spender_row(spender: Spender, earlier_days: int) -> SpenderRow:
     """Return one row. Its severity and bar width show how much of the limit is spent."""
     usage = spender.budget
     severity = (
@@ -185,4 +204,5 @@ def _build_spender_row(spender: Spender) -> SpenderRow:
             else format_money(usage.spent_against_limit)
         )
         text = f"{spent} of {format_money(usage.limit)} {_PERIOD_LABELS[usage.reset]}"
-    return SpenderRow(spender, severity, round(100 * min(1.0, usage.spent_fraction), 2), text)
+    width = round(100 * min(1.0, usage.spent_fraction), 2)
+    return SpenderRow(spender, severity, width, text, _describe_rise(spender, earlier_days))

@@ -46,6 +46,7 @@ def printed_fields(stand: Stand) -> dict[str, set[str]]:
     record_fields("status", "--all")
     record_fields("plan", "--all")
     record_fields("spend")
+    record_fields("spend --by day")
     stand.write(more=GROUP)
     record_fields("run --once")
     record_fields("status")  # the output now includes the last run

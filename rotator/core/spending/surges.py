@@ -14,11 +14,13 @@ _MIN_BASELINE_DAYS = 7
 
 _SURGE_FACTOR = 2
 _MIN_SURGE_USD = 10.0
+_MIN_SHARE_OF_DAY = 0.05
+"""In a large account, some minor model jumps in every month."""
 
 
 @dataclass(frozen=True, slots=True)
 class Surge:
-    """Consecutive days on which a model cost over $10, and over twice as much as on any earlier day.
+    """Consecutive days on which a model cost over twice as much as on any earlier day.
 
     Attributes:
         daily_before: the average daily credits before these days.
@@ -41,15 +43,14 @@ def find_largest_surge(report: ActivityReport) -> Surge | None:
 
 
 def _iter_surges(report: ActivityReport) -> Iterator[Surge]:
+    minimum = max(_MIN_SURGE_USD, _MIN_SHARE_OF_DAY * report.total.credits / len(report.days))
     for model, amounts in report.sum_daily_credits_by_model().items():
         for start in range(_MIN_BASELINE_DAYS, len(amounts)):
             before = amounts[:start]
-            if during := _take_surge(before, amounts[start:]):
+            if during := _take_above(max(minimum, _SURGE_FACTOR * max(before)), amounts[start:]):
                 days = report.days[start : start + len(during)]
                 yield Surge(model, days, sum(before) / len(before), sum(during) / len(during))
 
 
-def _take_surge(before: Sequence[float], after: Sequence[float]) -> list[float]:
-    """Return the first amounts of `after`, for as long as they are far above those of `before`."""
-    threshold = max(_MIN_SURGE_USD, _SURGE_FACTOR * max(before))
-    return list(takewhile(lambda amount: amount > threshold, after))
+def _take_above(threshold: float, amounts: Sequence[float]) -> list[float]:
+    return list(takewhile(lambda amount: amount > threshold, amounts))

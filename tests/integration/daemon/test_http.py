@@ -45,7 +45,7 @@ def test_page_and_metrics_follow_what_the_daemon_does(stand: Stand) -> None:
     text = http_get(port, "/metrics")[1]
     assert 'rotator_target_retiring_keys{target="a"}' in text
     page = http_get(port, "/")[1]
-    assert "key.create" in page
+    assert "first key: " in page
     assert "secret/apps/a" in page
     for canary in (stand.value("a"), stand.sandbox.management_key, stand.sandbox.vault_token):
         assert canary not in page
@@ -117,7 +117,7 @@ def test_spending_appears_on_the_page_in_the_metrics_and_as_a_warning(stand: Sta
     stand.sandbox.account.spend(stand.served(), 15.5)
     metric = 'rotator_target_limit_share{target="billing-api"} 0.775'
     eventually(lambda: metric in http_get(port, "/metrics")[1], "a listing has shown it")
-    assert "$15.50 of $20 this month" in http_get(port, "/")[1]
+    assert "78% of $20 this month" in http_get(port, "/")[1]
     (spending_event,) = eventually(
         lambda: [event for event in stand.events() if event["event"] == "target.spending"],
         "people hear of it",

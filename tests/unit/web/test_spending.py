@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from rotator.core.model.health import Attempt
 from rotator.core.spending.account import Spender
 from rotator.core.spending.activity import ActivityRow, build_activity_report, list_activity_days
 from rotator.core.spending.credit import CreditBalance
@@ -56,8 +57,24 @@ def test_the_page_shows_the_runaway_key_its_first_day_and_its_model(now, start):
     assert f"a day since {start}" in page.one("p", "surge").text
 
 
+def test_a_runaway_stands_out_although_another_key_leads_the_month():
+    page = render(spending_state(now=NOW + 18 * DAY))
+    leader, runaway, *_ = page.all("li", "spender")
+    assert RUNAWAY_KEY not in leader.text
+    assert runaway.text.startswith(RUNAWAY_KEY)
+    assert page.one("span", "badge").text in runaway.text
+
+
+def test_a_jump_that_is_too_small_to_see_in_the_chart_is_not_pointed_out():
+    assert not build_activity_chart(report_of({"a": [9000] * 30, "b": [0] * 29 + [50]})).surge
+
+
 def test_monitoring_is_not_healthy_unless_the_keys_were_listed():
-    for state in ({"resynced_at": None}, {"resync_error": "timeout"}):
+    for state in (
+        {"resynced_at": None},
+        {"resync_error": "timeout"},
+        {"listing_attempt": Attempt(0, "timeout")},
+    ):
         assert "fine" not in render(state).one("section", "verdict").classes
 
 
