@@ -23,13 +23,13 @@ _MAX_REMOVED_CUSTOMERS = 200
 def _list_target_names(context: Context, account: AccountListing) -> list[str]:
     """Return the sorted names of all targets that may have keys in the account, configured or not.
 
-    The targets are found by the markers in their keys' names. Imported keys have no marker, so the
-    ledgers are listed too if the account has such a key, and no configured target knows it.
+    The targets are found by the markers in their keys' names. But an imported key has no marker,
+    and a renamed target's key has a former name, so the ledgers are listed too if the account has a
+    key that no configured target knows.
     """
     names = set(account.keys_by_target)
-    unmarked = set(account.keys).difference(*account.keys_by_target.values())
-    if not all(map(context.fleet.index.is_tracked_by_configured_target, unmarked)):
-        with suppress(ServiceError):  # the listing is an optional rule of the Vault policy
+    if not all(map(context.fleet.index.is_tracked_by_configured_target, account.keys)):
+        with suppress(ServiceError):  # policies up to 0.7.0 do not allow the listing
             names.update(match_ledger_names(context.ledgers, "*"))
     return sorted(names)
 
