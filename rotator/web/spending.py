@@ -52,14 +52,14 @@ class SpenderRow:
         severity: how close the spender is to its limit, which determines the bar's color.
         width: the bar's width, which is the percentage of the limit that is spent.
         text: the spending against the limit.
-        rise: how today compares with the rest of the month if it is far higher, or "".
+        is_rising: whether today's spending is far above the average of this month's other days.
     """
 
     spender: Spender
     severity: Severity
     width: float
     text: str
-    rise: str
+    is_rising: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,13 +177,13 @@ def _format_count(spenders: Sequence[Spender]) -> str:
     return " and ".join(parts)
 
 
-def _describe_rise(spender: Spender, earlier_days: int) -> str:
-    """Point out a runaway even after some days, when the anomaly alert takes its rate as usual."""
+def _is_rising(spender: Spender, earlier_days: int) -> bool:
+    """Detect a runaway even after some days, when the anomaly alert takes its rate as usual."""
     today = _get_spent_today(spender)
     if not earlier_days or today < _MIN_RISE_USD:
-        return ""
+        return False
     average = max(0.0, spender.budget.spent_this_month - today) / earlier_days
-    return f"up from {format_money(average)} a day" if today > _MIN_RISE_FACTOR * average else ""
+    return today > _MIN_RISE_FACTOR * average
 
 
 def _build_spender_row(spender: Spender, earlier_days: int) -> SpenderRow:
@@ -205,4 +205,4 @@ def _build_spender_row(spender: Spender, earlier_days: int) -> SpenderRow:
         )
         text = f"{spent} of {format_money(usage.limit)} {_PERIOD_LABELS[usage.reset]}"
     width = round(100 * min(1.0, usage.spent_fraction), 2)
-    return SpenderRow(spender, severity, width, text, _describe_rise(spender, earlier_days))
+    return SpenderRow(spender, severity, width, text, _is_rising(spender, earlier_days))
