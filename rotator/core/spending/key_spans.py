@@ -41,17 +41,16 @@ def iter_forgotten_spans(ledger: Ledger, deleted_by: Mapping[str, datetime]) -> 
     """Yield the days on which the target may have had keys that its ledger does not remember."""
     created = [key for key in ledger.deleted if key.minted_by_us]
     imported = [key for key in ledger.deleted if not key.minted_by_us]
-    # A ledger forgets the keys that were deleted first.
-    if len(created) >= MAX_DELETED_KEYS:
-        yield DaySpan(ledger.first_seen.date(), _get_last_day(deleted_by.get(created[0].hash)))
-    if len(imported) >= MAX_DELETED_KEYS:
-        yield DaySpan(last=_get_last_day(deleted_by.get(imported[0].hash)))
-    # If rotator created a key before the ledger existed, an earlier ledger had the key's predecessors,
-    # for example under a former name.
-    if any(
-        key.minted_by_us and key.minted_at and key.minted_at + CLOCK_TOLERANCE < ledger.first_seen
-        for key in (*ledger.list_tracked_keys(), *ledger.deleted)
-    ):
+    # A ledger forgets the keys that were deleted first. `first_seen` does not say when they began,
+    # because a rename resets it.
+    for keys in (created, imported):
+        if len(keys) >= MAX_DELETED_KEYS:
+            yield DaySpan(last=_get_last_day(deleted_by.get(keys[0].hash)))
+    # If rotator created even the oldest key before this ledger, only an earlier ledger knew that key's
+    # predecessors. That ledger was lost, or a rename in 0.7.0 left it behind.
+    oldest = min((*ledger.list_tracked_keys(), *ledger.deleted), key=_get_first_day, default=None)
+    minted_at = oldest.minted_at if oldest is not None and oldest.minted_by_us else None
+    if minted_at and minted_at + CLOCK_TOLERANCE < ledger.first_seen and not ledger.whole_life:
         yield DaySpan(last=ledger.first_seen.date())
 
 

@@ -51,6 +51,7 @@ CALLS: dict[str, Callable[[OpenRouterIssuer], object]] = {
     "list": lambda issuer: issuer.list_keys("w"),
     "workspaces": lambda issuer: issuer.list_workspaces(),
     "credits": lambda issuer: issuer.credit(),
+    "activity": lambda issuer: issuer.activity(HASH),
     "get": lambda issuer: issuer.get(HASH),
     "disable": lambda issuer: issuer.set_disabled(HASH, True),
     "enable": lambda issuer: issuer.set_disabled(HASH, False),

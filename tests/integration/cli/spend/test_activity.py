@@ -7,6 +7,7 @@ import io
 import json
 from datetime import timedelta
 
+import httpx
 import pytest
 
 from rotator.adapters.clock import SystemClock
@@ -16,6 +17,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter.records import key_hash
 from tests.integration.cli.terminal import on_a_terminal
 from tests.support.customers import GROUP
+from tests.support.markdown import blocks
 from tests.support.stand import QUICK
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
@@ -113,10 +115,11 @@ def test_the_days_of_keys_that_the_ledger_has_forgotten_are_not_zero(stand):
         charged |= spend_for_days(stand, old, 2)
         stand.call("rotate", "billing-api")
         retire(stand, old)
-    assert report_days(stand, "billing-api") == (dict.fromkeys(charged), list(charged))
+    amounts, _ = report_days(stand, "billing-api")
+    assert dict.fromkeys(charged).items() <= amounts.items()
 
 
-def test_the_days_of_a_key_that_was_deleted_under_a_former_name_are_not_zero(stand):
+def test_the_days_of_a_key_that_only_a_lost_ledger_knew_are_not_zero(stand):
     stand.write(policy=QUICK)
     stand.call("run", "--once")
     old = stand.served()
@@ -124,12 +127,33 @@ def test_the_days_of_a_key_that_was_deleted_under_a_former_name_are_not_zero(sta
     stand.call("rotate", "billing-api")
     retire(stand, old)
     stand.times.shift += timedelta(days=1)
-    stand.path.write_text(stand.path.read_text().replace('name = "billing-api"', 'name = "new"'))
+    httpx.delete(
+        f"{stand.sandbox.vault_url}/v1/secret/metadata/rotator/targets/billing-api",
+        headers={"X-Vault-Token": stand.sandbox.vault_token},
+    ).raise_for_status()
     stand.call("run", "--once")
     *_, last_day = spend_for_days(stand, stand.served(), 3)
-    _, incomplete = report_days(stand, "new")
+    _, incomplete = report_days(stand, "billing-api")
     assert set(before) <= set(incomplete)
     assert last_day not in incomplete
+
+
+def test_a_rename_keeps_the_history(stand):
+    stand.write(policy=SLOW)
+    stand.call("run", "--once")
+    charged = spend_for_days(stand, stand.served(), 2)
+    stand.call("rotate", "billing-api")
+    stand.path.write_text(stand.path.read_text().replace('name = "billing-api"', 'name = "new"'))
+    stand.call("run", "--once")
+    assert report_days(stand, "new") == (charged, [])
+
+
+def test_the_commands_in_the_manual_run(stand):
+    stand.call("run", "--once")
+    spend_for_days(stand, stand.served(), 1)
+    (block,) = (block for block in blocks("sh", "spending") if "--by model" in block)
+    for line in block.splitlines():
+        assert "spent $1.38" in stand.call(*line.partition("#")[0].split()[1:]).stdout
 
 
 def test_a_customer_is_found_by_its_id(stand):
