@@ -19,12 +19,12 @@ from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
 from rotator.daemon.spending_watch import SpendingWatcher
+from rotator.engine.age_recorder import record_key_ages
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import poll_key_listing
 from rotator.engine.resync import ResyncReport, close_interrupted_intents, resync
 from rotator.engine.spend_monitor import collect_key_alerts
-from rotator.engine.storage.key_ages import record_key_ages
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.engine.usage import update_usage
 from rotator.errors import (

@@ -12,11 +12,11 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.target import Target
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.daemon.rotate_all import request_rotation_of_all
+from rotator.engine.age_recorder import record_key_ages
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import close_interrupted_intents, resync
-from rotator.engine.storage.key_ages import record_key_ages
 
 _MAX_RECONCILE_ROUNDS = 20
 """Limit on the rounds for targets that are immediately due again, to prevent an endless loop."""
