@@ -14,6 +14,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility.api_snapshot import fields, snapshot
 from tests.compatibility.stored_state import FIXTURES, GROUP, restore
 from tests.support.stand import Stand
+from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
 SNAPSHOTS = {
     file.parent.name.removeprefix("release-"): json.loads(file.read_bytes())
@@ -57,6 +58,10 @@ def printed_fields(stand: Stand) -> dict[str, set[str]]:
     record_fields("member", "add", "umbrella", "--limit", "20", "--until", "2099-01-01")
     for command in ("member list", "spend", "keys", "check", "vault-policy", "history"):
         record_fields(command)
+    make_key(stand, "notebook", limit=5)
+    monitor_unmanaged_keys(stand)
+    record_fields("spend")
+    record_fields("keys", "--older-than", "0s", "--since", "1d")
     revoked = stand.value()
     leaked = stand.run("leaked", "--yes", "--json", given=revoked)
     stand.put(revoked)  # an incident, which the next run repairs
