@@ -89,6 +89,10 @@ class Checker:
 
     def allow_restart(self, application: Application) -> None:
         """Start a new count, because the owner has run a command that may restart."""
+        restarts = application.restarts - self._last_restarts.get(application, 0)
+        if restarts > 3:  # a retry, a rotation that was due, and the command itself
+            self._report("restarts are bounded", f"{application}: {restarts} for one command")
+        self._last_restarts[application] = application.restarts
         self._allowances.pop(application, None)
 
     def follow_removal(self, output: str) -> None:
