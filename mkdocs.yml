@@ -19,6 +19,7 @@ nav:
       - Use Vault: vault.md
       - Install on Kubernetes: install-kubernetes.md
   - Operate:
+      - Change, move, rename or remove: changes.md
       - Operations: operations.md
       - Monitoring and notifications: monitoring.md
       - Revoke a leaked key: leaked-key.md

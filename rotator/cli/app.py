@@ -110,7 +110,7 @@ _ADVICE_BY_UNKNOWN_COMMAND = {
         "account, or `rotator customer list` to list the customers"
     ),
     "rename": (
-        "to rename a target, change its name in the configuration: see `rotator docs operations`"
+        "to rename a target, change its name in the configuration: see `rotator docs changes`"
     ),
     "set": (
         "run `rotator add --name NAME` with --every or --limit to change a target, or "

@@ -10,9 +10,9 @@ from rotator.resources import find_shipped_file
 
 _READING_ORDER = (
     *("index", "quickstart", "applications", "schedule", "install-systemd", "delivery"),
-    *("install-container", "upgrade", "uninstall", "vault", "install-kubernetes", "operations"),
-    *("monitoring", "leaked-key", "spending", "backup", "customers", "customer-signup"),
-    *("rotation", "runbook"),
+    *("install-container", "upgrade", "uninstall", "vault", "install-kubernetes", "changes"),
+    *("operations", "monitoring", "leaked-key", "spending", "compliance", "backup", "customers"),
+    *("customer-signup", "rotation", "runbook"),
 )
 """The pages of the guide, as in the site's navigation. All other pages are reference."""
 
@@ -33,15 +33,17 @@ Most were pages in 0.5.0 or 0.6.0, which users' notes and generated files still 
 """
 
 SECTION_ALIASES: Mapping[str, str] = {
+    "adopt-rename-or-move-a-target": "rename-a-target",
     "an-application-still-reads-its-original-env-file": "an-application-has-not-switched-to-the-new-key",
     "customers": "plans-limits-and-states",
     "delivery": "delivery-rules",
     "leaked-keys": "rules-for-leaked-keys",
     "notifications": "when-notifications-are-sent",
+    "show-compliance-with-a-90-day-rule": "compliance",
     "spending-readings": "when-an-old-key-counts-as-unused",
     "the-hardened-service": "restrictions-of-the-service",
 }
-"""Anchors of sections that 0.6.0 had, with the anchors that replace them."""
+"""Anchors of sections that 0.6.0 or 0.7.0 had, with the anchors that replace them."""
 
 _HEADING = re.compile(r"(#{1,6}) +(.+)")
 _COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)

@@ -133,13 +133,21 @@ def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
 
 
 @pytest.mark.slow
-def test_the_application_guide_changes_moves_and_removes_an_application(reader):
-    add, *_, change, move, remove = blocks("applications.md")
+def test_the_page_of_changes_changes_moves_renames_and_removes_an_application(reader):
+    add, *_ = blocks("applications.md")
+    change, remove_limit, restart, move, remove = blocks("changes.md")
     config = reader.home / ".config/rotator/config.toml"
-    reader.paste(add.splitlines(keepends=True)[0] + change + move)
+    reader.paste(add.splitlines(keepends=True)[0] + change)
     (shop,) = load(config).targets
     assert (shop.policy.every.days, shop.key.limit) == (7, 50)
+    reader.paste(remove_limit + restart + move)
+    (shop,) = load(config).targets
+    assert shop.key.limit != 50
+    assert re.findall(r"pm2 (\w+)", config.read_text()) == ["reload"]
     assert shop.files == (str(reader.home / "store/.env"),)
+    config.write_text(config.read_text().replace('"shop"', '"store"'))
+    reader.paste("rotator deliver store")
+    assert reader.key_in("store/loaded") == reader.keys["shop"]
     reader.paste(f"{remove.strip()} --yes")
     assert (load(config).targets, load(config).hooks) == ((), ())
     assert reader.stand.works(reader.key_in("store/.env"))

@@ -26,7 +26,7 @@ def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None
         ("list", "status"),
         ("backup", "store backup"),
         ("restore", "store restore"),
-        ("rename", "docs operations"),
+        ("rename", "docs changes"),
         ("set", "add --name NAME"),
     ],
 )
