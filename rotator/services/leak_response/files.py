@@ -12,7 +12,7 @@ from rotator.core.rules.known_files import list_keys_in_file
 from rotator.core.target import Target
 from rotator.engine.observation.known_files import inspect_as_sources, read_optional_record
 from rotator.engine.observation.ledgers import read_ledger
-from rotator.engine.observation.removed_targets import read_unconfigured_targets
+from rotator.engine.observation.unconfigured_targets import read_unconfigured_targets
 from rotator.engine.storage.delivery_records import update_delivery_record
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.leak_response.results import CandidateResult, KeyResult
@@ -43,7 +43,7 @@ class _FileSearch:
         self._overwritten: dict[str, str] = {}
         self._files = [
             (target, file)
-            for target in (*scope.config_targets, *_read_removed_targets(scope))
+            for target in (*scope.config_targets, *_try_read_unconfigured_targets(scope))
             for file in inspect_as_sources(scope.context, [target])
         ]
 
@@ -105,7 +105,7 @@ def _describe_copy(path: str, target: str) -> str:
     )
 
 
-def _read_removed_targets(scope: LeakScope) -> Iterator[Target]:
+def _try_read_unconfigured_targets(scope: LeakScope) -> Iterator[Target]:
     """Yield each target that is not configured, with its recorded files, as far as it is readable."""
     context = scope.context
     with suppress(ServiceError):

@@ -14,7 +14,7 @@ from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.engine.observation.peer_ledgers import select_possible_peers
-from rotator.engine.observation.removed_targets import find_removed_targets_past_deadline
+from rotator.engine.observation.unconfigured_targets import find_unconfigured_targets_past_deadline
 from rotator.engine.spend_monitor import find_current_spend_anomalies, read_credit
 from rotator.engine.storage.incidents import read_incidents
 from rotator.engine.storage.liveness import read_last_run
@@ -181,14 +181,16 @@ def _build_status_report(
     if names:
         return replace(report, customer_settings=find_customer_settings(runtime, names))
     report = summarize_customers(runtime, context, report, warn, observes_all=observes_all)
-    return report if request.preview else _add_removed_targets(context, config, report)
+    return report if request.preview else _add_unconfigured_targets(context, config, report)
 
 
-def _add_removed_targets(context: Context, config: Config, report: StatusReport) -> StatusReport:
+def _add_unconfigured_targets(
+    context: Context, config: Config, report: StatusReport
+) -> StatusReport:
     """Add a row for each unconfigured target whose old key stays enabled after its deadline."""
     if report.listing is None or report.is_incomplete:
         return report
-    targets = find_removed_targets_past_deadline(context, report.listing)
+    targets = find_unconfigured_targets_past_deadline(context, report.listing)
     if not targets:
         return report
     observed = observe_targets(context, config, targets, [target.name for target in targets])

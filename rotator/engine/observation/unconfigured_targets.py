@@ -1,4 +1,8 @@
-"""Reads the ledgers of targets that were removed or renamed, or that another configuration has."""
+"""Reads the ledgers of unconfigured targets: those that this configuration does not have.
+
+Such a target may have been renamed, or belong to another configuration. Only a target that
+`rotator remove` has removed is subject to the rules in `rotator.core.rules.removal`.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +20,8 @@ from rotator.engine.observation.ledgers import match_ledger_names, observe_ledge
 from rotator.engine.storage.vacated_ledgers import apply_vacated
 from rotator.errors import RejectedError, ServiceError
 
-_MAX_REMOVED_CUSTOMERS = 200
-"""`status` reads no more ledgers of a removed group, which can be large. A run reads them all."""
+_MAX_UNCONFIGURED_CUSTOMERS = 200
+"""`status` reads no more ledgers of an unconfigured group, which can be large. A run reads them all."""
 
 
 def _list_target_names(context: Context, account: AccountListing) -> list[str]:
@@ -34,7 +38,7 @@ def _list_target_names(context: Context, account: AccountListing) -> list[str]:
     return sorted(names)
 
 
-def find_removed_targets(
+def find_unconfigured_targets(
     context: Context, account: AccountListing, configured: Container[str]
 ) -> Iterator[Target]:
     """Index the targets that are not in `configured`, and yield those that still have keys."""
@@ -45,7 +49,7 @@ def find_removed_targets(
             yield target
 
 
-def find_removed_targets_past_deadline(
+def find_unconfigured_targets_past_deadline(
     context: Context, account: AccountListing
 ) -> tuple[Target, ...]:
     """Return the unconfigured targets whose ledger has an enabled old key past its deadline.
@@ -60,7 +64,7 @@ def find_removed_targets_past_deadline(
         if sum(not account.keys[key].disabled for key in account.keys_by_target[name]) > 1
     ]
     standalone = [name for name in names if parse_customer_ref(name) is None]
-    ledgers = _read_ledgers(context, (*standalone, *customers[:_MAX_REMOVED_CUSTOMERS]))
+    ledgers = _read_ledgers(context, (*standalone, *customers[:_MAX_UNCONFIGURED_CUSTOMERS]))
     now = context.clock.now()
     return tuple(target for target, ledger in ledgers if may_have_key_past_deadline(ledger, now))
 
