@@ -176,6 +176,7 @@ def test_a_disk_that_rejects_writes_loses_no_key(embedded):
 
 
 @pytest.mark.parametrize("has_backup", [True, pytest.param(False, marks=pytest.mark.full)])
+@pytest.mark.usefixtures("fixed_date")  # On some dates, the customer's rotation would become due.
 def test_the_commands_in_the_manual_recover_a_damaged_database(embedded, monkeypatch, has_backup):
     edit, share, _ = blocks("embedded-store.md")
     back_up, _, restore, _, move_aside, adopt = blocks("backup.md")
@@ -214,7 +215,7 @@ def test_the_commands_in_the_manual_recover_a_damaged_database(embedded, monkeyp
         follow(adopt)
     for days in (2, 4):  # Long enough for rotator to disable a key that it takes for an old one.
         embedded.times.shift = timedelta(days=days)
-        set_local_clock(monkeypatch, embedded.times.shift)
+        set_local_clock(monkeypatch, embedded.times.offset + embedded.times.shift)
         run(embedded, "run", "--once")
     run(embedded, "customer", "add", "acme")
     assert {file: file.read_text() for file in files} == files

@@ -237,6 +237,7 @@ def reject(stand: Stand, method: str, path: str, status: int, count: int | None 
 
 
 @pytest.mark.parametrize("status", [400, 200], ids=["rejected", "malformed"])
+@pytest.mark.organization
 def test_a_read_that_rotator_cannot_use_fails_its_check(stand: Stand, status: int) -> None:
     stand.sandbox.account.add_list("/byok", add_key(stand))
     for path in READ_CHECKS.values():
