@@ -27,9 +27,9 @@ def split_commands(script: str) -> list[list[str]]:
     return [shlex.split(line, comments=True) for line in script.splitlines()]
 
 
-def test_the_readme_shows_the_three_commands_of_the_quickstart() -> None:
-    install, add, _, schedule, _ = blocks("quickstart.md")
-    assert blocks("../README.md", "On one machine") == [install + add + schedule]
+def test_the_readme_shows_the_commands_of_the_quickstart() -> None:
+    install, add, selftest, schedule, _ = blocks("quickstart.md")
+    assert blocks("../README.md", "On one machine") == [install + add + selftest + schedule]
 
 
 def test_the_daemon_rotates_a_key_in_vault_and_writes_the_event_that_is_shown(
