@@ -145,7 +145,7 @@ def test_the_page_of_changes_changes_moves_renames_and_removes_an_application(re
     assert shop.key.limit != 50
     assert re.findall(r"pm2 (\w+)", config.read_text()) == ["reload"]
     assert shop.files == (str(reader.home / "store/.env"),)
-    config.write_text(config.read_text().replace('"shop"', '"store"'))
+    config.write_text(re.sub(r'(name = |targets = \[)"shop"', r'\1"store"', config.read_text()))
     reader.paste("rotator deliver store")
     assert reader.key_in("store/loaded") == reader.keys["shop"]
     reader.paste(f"{remove.strip()} --yes")

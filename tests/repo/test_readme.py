@@ -6,7 +6,11 @@ import json
 import re
 import shlex
 import subprocess
+from datetime import timedelta
 
+import pytest
+
+from rotator.adapters.clock import SystemClock
 from tests.deployment.guides import blocks
 from tests.support.paths import ROOT
 from tests.support.readme import abridge_event
@@ -72,14 +76,18 @@ def test_the_daemon_rotates_a_key_in_vault_and_writes_the_event_that_is_shown(
     assert all(event[name] == shown[name] for name in ("phase", "reason", "result"))
 
 
-def test_the_command_of_each_use_has_its_result(stand: Stand) -> None:
+@pytest.mark.usefixtures("fixed_date")
+def test_the_command_of_each_use_has_its_result(stand: Stand, monkeypatch) -> None:
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
     commands = re.findall(r"^\|.*?\| `rotator ([^`]+)` \|", README, re.MULTILINE)
-    old_keys, add_customer, near_limit = map(shlex.split, commands)
+    old_keys, add_customer, by_model = map(shlex.split, commands)
     stand.write([], more=GROUP)
     assert stand.call(*add_customer).exit_code == 0
-    (key,) = stand.issued().values()
+    ((key_hash, key),) = stand.issued().items()
     assert key["limit"] == 5.0
-    for command in old_keys, near_limit:
-        result = stand.call(*command)
-        assert result.exit_code == 0, result.output
-        assert "acme" not in result.stdout  # its key is new, and has spent nothing
+    stand.sandbox.account.spend(key_hash, 1.25, model="a/large")
+    stand.times.shift += timedelta(days=1)
+    assert re.search(r"a/large +\$1\.25", stand.call(*by_model).stdout)
+    assert stand.call(*old_keys).exit_code == 0
+    stand.times.shift += timedelta(days=90)
+    assert key_hash[:12] in stand.call(*old_keys).stdout
