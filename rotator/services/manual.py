@@ -39,9 +39,12 @@ SECTION_ALIASES: Mapping[str, str] = {
     "delivery": "delivery-rules",
     "leaked-keys": "rules-for-leaked-keys",
     "notifications": "when-notifications-are-sent",
+    "remove-the-state": "remove-the-schedule-and-the-state",
     "show-compliance-with-a-90-day-rule": "compliance",
     "spending-readings": "when-an-old-key-counts-as-unused",
+    "stop-rotator": "stop-the-daemon",
     "the-hardened-service": "restrictions-of-the-service",
+    "what-rotator-reports": "when-notifications-are-sent",
 }
 """Anchors of sections that 0.6.0 or 0.7.0 had, with the anchors that replace them."""
 

@@ -138,6 +138,7 @@ STORE_MOVES = ["rotator store move DIR", "rotator --config config.toml store mov
 RELEASE, ADOPT, DISABLE = "rotator release NAME", "rotator adopt NAME", "rotator keys disable HASH"
 
 LIMIT = "rotator add --name NAME --limit AMOUNT"
+ADD = "rotator add FILE"
 MOUNT = "rotator vault-policy --mount team-a/secret"
 
 NAMES_ONLY = {
@@ -158,7 +159,7 @@ def test_every_rotator_command_in_a_sentence_is_run() -> None:
     """A sentence may also name a command that a shell block shows, which the page's test runs."""
     tested = [*READ_ONLY, *ROTATIONS, *ROLLBACKS, *RETIREMENTS, *CUSTOMER_CHANGES, *GROUP_MOVE]
     tested += [*STORE_MOVES, RELEASE, ADOPT, DISABLE, MOUNT, *NAMES_ONLY, *APPLICATION_COMMANDS]
-    tested.append(LIMIT)
+    tested += [LIMIT, ADD]
     for page in USER_PAGES:
         if page.name != "cli.md":
             script = "".join(blocks(os.path.relpath(page, ROOT / "docs")))
@@ -193,6 +194,13 @@ def test_the_read_only_commands_run_and_change_nothing(stand: Stand) -> None:
 def test_a_target_s_limit_is_changed(stand: Stand, monkeypatch) -> None:
     run(stand, LIMIT, given=confirm_at_a_terminal(monkeypatch), AMOUNT="5/week")
     assert 'limit_reset = "weekly"' in stand.path.read_text()
+
+
+def test_an_application_s_file_is_added(embedded, monkeypatch) -> None:
+    file = embedded.folder / "shop.env"
+    file.write_text(f"OPENROUTER_API_KEY={embedded.make_key()}\n")
+    run(embedded, ADD, given=confirm_at_a_terminal(monkeypatch), FILE=str(file))
+    assert str(file) in embedded.path.read_text()
 
 
 def test_the_policy_for_a_namespace_names_the_mount(stand: Stand) -> None:
