@@ -185,7 +185,8 @@ async def let_return(customer: Customer) -> None:
         if "pending" not in (status := await read_status(customer)):
             break
         await asyncio.sleep(1)
-    if (status.get("problem") or {}).get("reason") == "ended":
+    reason = (status.get("problem") or {}).get("reason")
+    if status.get("state") == "ended" and reason in ("ended", "being_disabled"):
         await save(customer, "free", state="active")
 
 

@@ -59,7 +59,7 @@ ask_rotator() {
             entry_overridden) echo "$reason: $(printf %s "$status" | jq -r .problem.message)"; return ;;  # the key works
             # A returning customer, never a suspended one, who must not get the cancelled plan back for free.
             ended) save "$(jq -n --arg plan "${plan:-default}" '{state: "active", $plan}')" ;;
-            "" | being_created) ;;
+            "" | being_created | being_disabled) ;;
             *) fail "$reason: $(printf %s "$status" | jq -r .problem.message)" ;;
         esac
         sleep 1

@@ -56,6 +56,7 @@ class CustomerWakeup:
         self._sync_lists = sync_lists
         self._lock = threading.Lock()
         self._requested_versions: dict[str, int] = {}
+        self._checked_versions: dict[tuple[str, str], int] = {}
         self._backoffs: dict[str, _Backoff] = {}
         self.job = BackgroundJob("customer wake-up", self._read_requested_lists, state.watchdog)
 
@@ -82,11 +83,17 @@ class CustomerWakeup:
         if own_list is None:
             return False
         # A sibling group may serve the key.
-        for group in (customer.group, *own_list.group.sibling_names):
-            entry = self._state.registry.get(str(CustomerRef(group, customer.customer_id)))
-            if entry is not None and entry[0].is_configured:
-                return self._apply_settings(entry[0])
-        return False
+        groups = (customer.group, *own_list.group.sibling_names)
+        names = (str(CustomerRef(group, customer.customer_id)) for group in groups)
+        if (target := self._state.registry.find_configured(names)) is None:
+            return False
+        # Another replica may have applied a write that this process never saw, because the next
+        # write reversed it. The keys are therefore checked even if the settings look unchanged.
+        if list_version > self._checked_versions.get((own_list.path, target.name), 0):
+            self._checked_versions[own_list.path, target.name] = own_list.version
+            self._state.registry.mark_settings_unchecked(target.name)
+            self._backoffs.pop(target.name, None)
+        return self._apply_settings(target)
 
     def _apply_settings(self, target: Target) -> bool:
         """Queue a reconcile unless the settings are applied, and return whether to wait for it."""

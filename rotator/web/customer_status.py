@@ -5,7 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any
 
-from rotator.core.customers.problems import find_entry_problems, find_key_problem
+from rotator.core.customers.problems import (
+    describe_pending_change,
+    find_entry_problems,
+    find_key_problem,
+)
 from rotator.core.model.actions import Finding
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason
@@ -81,20 +85,30 @@ def _get_listed_status(
     settings = customer_list.roster.customers[customer_id]
     target = group.build_target(customer_id, settings)
     # A sibling group may serve the key. The roster may be newer than the last reconcile.
-    names = (f"{name}/{customer_id}" for name in (group.name, *group.sibling_names))
+    names = [f"{name}/{customer_id}" for name in (group.name, *group.sibling_names)]
     reports = filter(None, map(state.registry.report, names))
     report = next((report for report in reports if report.target.is_configured), None)
     status = replace(report.status, target=target) if report is not None else TargetStatus(target)
     is_outdated = report is not None and not state.registry.is_current(report.target)
-    is_pending = (
-        awaits_change
-        and report is not None
-        and state.registry.get_settings_state(report.target.name) is SettingsState.CHANGED
-    )
-    problem = problem or find_key_problem(status, is_outdated=is_outdated or is_pending)
+    is_pending = awaits_change and _is_change_pending(state, names, target.access)
+    # `suspended` and `ended` would tell the backend that the keys are disabled already.
+    if not is_pending or target.access is AccessState.ACTIVE:
+        problem = problem or find_key_problem(status, is_outdated=is_outdated or is_pending)
     if problem is None and is_pending:
-        problem = Finding(Reason.BEING_CREATED)
+        problem = describe_pending_change(status)
     is_overridden = customer_id in customer_list.sync_result.overridden_by_plan
     if problem is None and (is_overridden or group.is_reduced_by_cap(settings)):
         problem = Finding(Reason.ENTRY_OVERRIDDEN)
     return CustomerStatus(problem, status.access, settings.plan, customer_list.version)
+
+
+def _is_change_pending(state: DaemonState, names: list[str], access: AccessState) -> bool:
+    """Return whether the keys of the serving target, which has one of the names, may be outdated."""
+    serving = state.registry.find_configured(names)
+    if serving is None:
+        return False
+    settings_state = state.registry.get_settings_state(serving.name)
+    if access is AccessState.ACTIVE:
+        return settings_state is SettingsState.CHANGED
+    # A stop needs proof even after a restart, unless a sibling group keeps the key in use.
+    return serving.access is not AccessState.ACTIVE and settings_state is not SettingsState.APPLIED

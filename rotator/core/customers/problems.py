@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from rotator.core.customers.roster import SyncResult
+from rotator.core.ledger.model import RetiringKey, TrackedKey
 from rotator.core.model.actions import Finding, Plan
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.status import TargetStatus
@@ -39,14 +40,32 @@ def are_settings_applied(snapshot: Snapshot | None, plan: Plan | None) -> bool:
     """
     if snapshot is None or plan is None or snapshot.observed_ledger.ledger is None:
         return False
+    if snapshot.target.access is not AccessState.ACTIVE:
+        keys = snapshot.ledger.list_tracked_keys()
+        return snapshot.ledger.paused is not None and all(
+            _is_stopped(snapshot, key) for key in keys
+        )
     if plan.action is not None or plan.needs or plan.reason is Reason.CLAIMED:
         return False
     failure = snapshot.ledger.failure
-    if snapshot.target.access is not AccessState.ACTIVE:
-        return failure is None
     if failure is not None and failure.reason is Reason.LIMIT_NOT_SET:
         return False
     return snapshot.are_all_keys_observed() and plan_limits(snapshot) is None
+
+
+def _is_stopped(snapshot: Snapshot, key: TrackedKey) -> bool:
+    """Return whether a key was observed to be invalid, or else is recorded as disabled."""
+    if snapshot.find_lookup(key.hash) is not None:
+        return not snapshot.is_key_valid(key.hash)
+    return isinstance(key, RetiringKey) and key.disabled_at is not None
+
+
+def describe_pending_change(status: TargetStatus) -> Finding:
+    """Return the finding for settings that are not in effect yet, with any known obstacle."""
+    is_active = status.target.access is AccessState.ACTIVE
+    reason = Reason.BEING_CREATED if is_active else Reason.BEING_DISABLED
+    obstacle = status.failure or next(iter(status.attention_findings), None)
+    return Finding(reason, obstacle.reason.meaning if obstacle else "")
 
 
 def find_key_problem(status: TargetStatus, *, is_outdated: bool = False) -> Finding | None:
@@ -70,5 +89,4 @@ def find_key_problem(status: TargetStatus, *, is_outdated: bool = False) -> Find
             return Finding(Reason.BEING_CREATED if is_outdated else status.rejections[0].reason)
         if status.served is not None:
             return None
-    obstacle = status.failure or next(iter(status.attention_findings), None)
-    return Finding(Reason.BEING_CREATED, obstacle.reason.meaning if obstacle else "")
+    return describe_pending_change(status)

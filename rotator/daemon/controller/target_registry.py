@@ -28,7 +28,7 @@ class SettingsState(Enum):
     """What the daemon knows about the effect of a customer's current settings."""
 
     UNCHECKED = auto()
-    """The customer is new to this process."""
+    """The customer is new to this process, or another process may have changed the keys."""
     CHANGED = auto()
     """The settings have changed, and the keys may still have the previous settings."""
     APPLIED = auto()
@@ -138,6 +138,19 @@ class TargetRegistry:
         with self._lock:
             entry = self._entries.get(target.name)
             return entry is not None and entry.target == target
+
+    def find_configured(self, names: Iterable[str]) -> Target | None:
+        """Return the first of the named targets that is registered and configured, or None."""
+        with self._lock:
+            entries = filter(None, map(self._entries.get, names))
+            return next((entry.target for entry in entries if entry.target.is_configured), None)
+
+    def mark_settings_unchecked(self, name: str) -> None:
+        """Forget that a customer's keys were seen to match the current settings."""
+        with self._lock:
+            entry = self._entries.get(name)
+            if entry is not None and entry.settings_state is SettingsState.APPLIED:
+                entry.settings_state = SettingsState.UNCHECKED
 
     def get_settings_state(self, name: str) -> SettingsState:
         """Return whether a customer's keys were seen to match the current settings."""

@@ -46,8 +46,8 @@ class Backend:
             "version"
         ]
 
-    def ask(self, customer, version, token="token"):
-        url = f"/allowances/customers/{customer}?list_version={version}"
+    def ask(self, customer, version, token="token", group="customers"):
+        url = f"/allowances/{group}/{customer}?list_version={version}"
         return self.client.get(url, headers={"Authorization": f"Bearer {token}"})
 
     def change(self, customer, **settings):
@@ -163,9 +163,7 @@ def test_a_new_customer_is_found_or_refused_in_any_of_the_lists(backend):
 
 def test_a_limit_that_cannot_be_set_is_not_reported_as_applied_or_retried_early(stand, backend):
     backend.change("acme", plan="free")
-    fault = stand.sandbox.faults.add(
-        Fault(kind=FaultKind.ERROR, api="openrouter", method="PATCH", status=400, count=None)
-    )
+    fault = fail_requests(stand, "PATCH")
     assert backend.change("acme", plan="pro")["problem"]["reason"] == "being_created"
     assert stand.sandbox.faults.hits(fault) == 1
 
@@ -206,3 +204,78 @@ def test_a_version_that_does_not_exist_is_read_once_in_each_pause(backend, monke
     for version in range(1000, 1010):
         assert backend.ask("acme", version).json()["list_version"] == known
     assert eventually(reads, "the list is read") == 1
+
+
+def fail_requests(stand, method):
+    fault = Fault(kind=FaultKind.ERROR, api="openrouter", method=method, status=400, count=None)
+    return stand.sandbox.faults.add(fault)
+
+
+@pytest.fixture
+def no_second_attempt(monkeypatch):
+    """Respond after the first reconcile that fails."""
+    monkeypatch.setattr("rotator.daemon.customer_wakeup._MAX_AWAITED_PAUSE_SECONDS", 0.3)
+
+
+@pytest.mark.usefixtures("no_second_attempt")
+@pytest.mark.parametrize(("state", "method"), [("suspended", "PATCH"), ("ended", "GET")])
+def test_a_stop_that_fails_is_not_reported_as_done(stand, backend, state, method):
+    backend.change("acme")
+    fail_requests(stand, method)
+    status = backend.change("acme", state=state)
+    assert backend.keys("disabled") == [False]
+    assert (status["state"], status["problem"]["reason"]) == (state, "being_disabled")
+
+
+@pytest.mark.usefixtures("no_second_attempt")
+def test_a_stop_is_not_reported_as_done_while_another_customer_has_the_key(stand, backend):
+    backend.change("acme")
+    vault = stand.sandbox.vault
+    vault.write("customer-keys/beta", vault.read("customer-keys/acme")["data"])
+    backend.change("beta")
+    status = backend.change("acme", state="suspended")
+    assert (backend.keys("disabled"), status["problem"]["reason"]) == ([False], "being_disabled")
+
+
+@pytest.mark.parametrize("state", ["suspended", "ended"])
+def test_a_customer_who_never_had_a_key_is_stopped_at_once(backend, state):
+    assert backend.change("acme", state=state)["problem"]["reason"] == state
+
+
+def test_a_replica_that_missed_a_change_applies_its_reversal(start):
+    with start() as first, start() as second:
+        first.change("acme", plan="pro")
+        second.change("acme", plan="free")
+        assert first.change("acme", plan="pro")["problem"] is None
+        assert first.keys("limit") == [50]
+        second.change("acme", state="suspended")
+        assert first.change("acme", state="active")["problem"] is None
+        assert first.keys("disabled") == [False]
+
+
+def test_an_old_key_that_was_deleted_does_not_delay_an_upgrade(stand, backend):
+    backend.change("acme", plan="free")
+    (old_key,) = backend.keys("hash")
+    assert stand.call("rotate", "acme").exit_code == 0
+    stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", old_key)
+    status = backend.change("acme", plan="pro")
+    assert (status["problem"], status["limit"], backend.keys("limit")[-1]) == (None, 50, 50)
+
+
+def test_a_customer_moves_to_a_sibling_group_with_one_request_for_each_write(start):
+    sibling = """
+        key = { limit = 7, limit_reset = "monthly" }
+        [[group]]
+        name = "trials"
+        members = "secret/trials"
+        secret = "secret/customer-keys/{member}"
+    """
+    with start(sibling) as backend:
+        version = backend.write({"acme": {"plan": "free"}}, "trials")
+        assert backend.ask("acme", version, group="trials").json()["limit"] == 2
+        backend.change("acme")
+        version = backend.write({"acme": {"state": "ended"}}, "trials")
+        assert backend.ask("acme", version, group="trials").json()["problem"]["reason"] == "ended"
+        assert (backend.keys("limit"), backend.keys("disabled")) == ([7], [False])
+        assert backend.change("acme", state="suspended")["problem"]["reason"] == "suspended"
+        assert backend.keys("disabled") == [True]
