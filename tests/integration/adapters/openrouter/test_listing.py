@@ -221,7 +221,7 @@ def test_every_workspace_is_listed_whatever_their_number(
 ) -> None:
     def handle(request: httpx.Request) -> httpx.Response:
         offset = int(request.url.params["offset"])
-        assert offset < max(count, 1), "the total shows that this page is empty"
+        assert offset < count or count in (0, 100), "the total shows that this page is empty"
         numbers = range(count)[offset : offset + size]
         data = [workspace(number) for number in numbers]
         return mock_response(200, {"data": data, "total_count": count})
@@ -229,6 +229,14 @@ def test_every_workspace_is_listed_whatever_their_number(
     issuer = issuer_for(BASE, transport=httpx.MockTransport(handle))
     named = {f"w-{number}": Workspace(f"Workspace {number}") for number in range(count)}
     assert issuer.list_workspaces() == named
+
+
+def test_a_total_that_counts_only_its_page_hides_no_workspace(issuer_for: IssuerFor) -> None:
+    def handle(request: httpx.Request) -> httpx.Response:
+        data = [workspace(number) for number in range(int(request.url.params["offset"]), 101)][:100]
+        return mock_response(200, {"data": data, "total_count": len(data)})
+
+    assert len(issuer_for(BASE, transport=httpx.MockTransport(handle)).list_workspaces()) == 101
 
 
 def test_a_workspace_listing_fails_after_too_many_pages(
