@@ -485,9 +485,9 @@ class HttpConfig(ConfigTable):
     """Serves the status page even if `listen` is not a loopback address. Anyone who can reach the
     port can then view the page.
     """
-    show_account: StrictBool = False
-    """With `page`, also shows the account's unmanaged keys, models and credits to anyone who can
-    reach the port. On a loopback address, the page always shows them.
+    show_account: StrictBool | None = None
+    """Whether the status page also shows the account's unmanaged keys, models and credits. By
+    default, it shows them only if `listen` is a loopback address.
     """
     allowances: SecretSource | None = None
     """A reference to the token with which your web application can query
@@ -497,7 +497,10 @@ class HttpConfig(ConfigTable):
     @property
     def shows_account(self) -> bool:
         """Whether a status page is served that shows more of the account than the targets."""
-        return parsers.is_loopback(self.listen.host) or (self.page and self.show_account)
+        is_loopback = parsers.is_loopback(self.listen.host)
+        if self.show_account is None:
+            return is_loopback
+        return self.show_account and (is_loopback or self.page)
 
 
 class AuditConfig(ConfigTable):

@@ -60,12 +60,13 @@ def list_keys_after(daemon, **delay):
     ("http", "is_shown"),
     [
         (table(), True),
+        (table(more="show_account = false"), False),
         (table(host=PUBLIC, more="page = true\nshow_account = true"), True),
         (table(host=PUBLIC, more="page = true"), False),
         (table(host=PUBLIC, more="show_account = true"), False),
         ("", False),
     ],
-    ids=["loopback", "allowed", "public page", "no page", "no server"],
+    ids=["loopback", "hidden", "allowed", "public page", "no page", "no server"],
 )
 def test_the_account_is_requested_and_shown_only_where_that_is_allowed(stand, http, is_shown):
     count_requests = inject(stand)
