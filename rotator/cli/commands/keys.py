@@ -337,13 +337,13 @@ def _entry_fields(entry: KeyListEntry) -> dict[str, Any]:
 
 
 @keys.command(short_help="Revoke a key that no target uses.")
-@click.argument("key", metavar="NAME|HASH")
+@click.argument("key", metavar="HASH")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def disable(session: CliSession, *, key: str, yes: bool) -> None:
     """Revoke a key that no target uses. Undo this with `rotator keys enable`.
 
-    Pass a unique name or the start of a hash from `rotator keys`. The key is disabled, not
+    HASH is the key's hash or the start of it, as shown by `rotator keys`. The key is disabled, not
     deleted. The command needs a configuration, because it records the change in the audit trail.
 
     It does not accept a target's keys. To replace a target's current key, use `rotator rotate`. To
@@ -358,12 +358,12 @@ def disable(session: CliSession, *, key: str, yes: bool) -> None:
 
 
 @keys.command(short_help="Enable a disabled key again.")
-@click.argument("key", metavar="NAME|HASH")
+@click.argument("key", metavar="HASH")
 @pass_session
 def enable(session: CliSession, *, key: str) -> None:
     """Enable a key again after `rotator keys disable`.
 
-    Pass a unique name or the start of a hash from `rotator keys`.
+    HASH is the key's hash or the start of it, as shown by `rotator keys`.
 
     \b
     Examples:
@@ -423,7 +423,8 @@ def set_limit(
 ) -> None:
     """Set the spending limit of a key that no target uses. OpenRouter enforces the limit.
 
-    Pass a unique name or the start of a hash from `rotator keys`. AMOUNT is in US dollars,
+    Pass a unique name or the start of a hash from `rotator keys`. If a value such as `db` is both,
+    the hash takes precedence. AMOUNT is in US dollars,
     such as 50 or 50/month, and `none` removes the limit. What the key has already spent in the
     period counts. The command needs a configuration, because it records the change in the audit
     trail.

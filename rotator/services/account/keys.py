@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal
@@ -105,9 +105,9 @@ class KeyListEntry:
 
 @dataclass(frozen=True, slots=True)
 class KeyStateRequest:
-    """A request to disable or enable the one key whose name or hash prefix is `reference`."""
+    """A request to disable or enable the one key whose hash begins with `hash_prefix`."""
 
-    reference: str
+    hash_prefix: str
     disabled: bool
 
 
@@ -190,14 +190,14 @@ def change_key_state(
         confirm: called before a key is disabled. Enabling a key needs no confirmation.
 
     Raises:
-        InvalidRequestError: the reference matches no key, or several.
+        InvalidRequestError: the prefix matches no key, or several.
         CancelledError: `confirm` returned False.
         KeyInUseError: the key belongs to a target, or a target could not be read.
         ServiceError, AuditUnavailableError: a request failed, or the change could not be audited.
     """
     mode = Mode.KEYS_DISABLE if request.disabled else Mode.KEYS_ENABLE
     with open_runtime(config, mode, caller) as runtime:
-        entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.reference)
+        entry = _select_entry(runtime.issuer, request.hash_prefix, caller, accepts_name=False)
         if entry.key.disabled is request.disabled:
             return KeyStateResult(entry.key, changed=False)
         if request.disabled and not confirm(entry):
@@ -221,7 +221,7 @@ def change_key_limit(
             `change_key_state`.
     """
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
-        entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.reference)
+        entry = _select_entry(runtime.issuer, request.reference, caller, accepts_name=True)
         if caller.has_terminal:  # do not ask about a change that would then be refused
             owners = find_owners(*runtime.load_targets(runtime.context()))
             _ensure_unused(owners, entry.key, Mode.KEYS_LIMIT)
@@ -276,31 +276,49 @@ def _list_entries(
     return sorted(entries, key=lambda entry: (-(entry.key.credits.monthly or 0), entry.key.name))
 
 
-def _select_entry(entries: Sequence[KeyListEntry], reference: str) -> KeyListEntry:
-    """Return the only entry with this name or hash prefix, or raise `InvalidRequestError`."""
-    matches = [entry for entry in entries if entry.key.hash.startswith(reference.lower())]
-    # A name such as "db" may also begin a hash. A hash as `rotator keys` shows it is no coincidence.
-    if not matches or len(reference) < _SHORT_HASH_CHARS:
-        hashes = {entry.key.hash for entry in matches}
-        matches += [
-            entry
-            for entry in entries
-            if entry.key.name == reference and entry.key.hash not in hashes
-        ]
-    if len(matches) == 1:
-        return matches[0]
-    criterion = f"the name {reference!r} or a hash that begins with it"
-    if matches:
-        candidates = [
-            f"{entry.key.hash[:_SHORT_HASH_CHARS]} {quote_untrusted(entry.key.name)}"
-            for entry in matches
-        ]
-        raise InvalidRequestError(
-            f"{len(matches)} keys have {criterion}, so pass one of their hashes: {format_names(candidates)}"
-        )
-    closest = find_closest_match(reference, (entry.key.name for entry in entries))
-    advice = f"did you mean {quote_untrusted(closest)}?" if closest else "see `rotator keys --all`"
-    raise InvalidRequestError(f"no key of the account has {criterion}; {advice}")
+def _select_entry(
+    issuer: KeyIssuer, reference: str, caller: Caller, *, accepts_name: bool
+) -> KeyListEntry:
+    """Return the only key with this hash prefix or else this name, or raise `InvalidRequestError`.
+
+    The prefix takes precedence, because scripts passed prefixes before 0.8.0 accepted names. A name
+    such as "db" may therefore select another key, which is why no key is disabled by its name.
+    """
+    entries = _list_entries(issuer, None, caller)
+    by_hash = [entry for entry in entries if entry.key.hash.startswith(reference.lower())]
+    by_name = [entry for entry in entries if entry.key.name == reference and entry not in by_hash]
+    if len(by_hash) == 1:
+        if by_name:
+            caller.warn(
+                f"{reference!r} begins the hash of {_format_keys(by_hash)}, so it selects that key. "
+                f"If you meant the name, pass the hash instead: {_format_keys(by_name)}"
+            )
+        return by_hash[0]
+    if accepts_name and not by_hash and len(by_name) == 1:
+        return by_name[0]
+    if by_name:
+        advice = f"pass the hash of the key that you mean: {_format_keys(by_name)}"
+    elif closest := find_closest_match(reference, (entry.key.name for entry in entries)):
+        similar = (entry for entry in entries if entry.key.name == closest)
+        advice = f"did you mean {_format_keys(similar)}?"
+    else:
+        advice = "see `rotator keys --all`"
+    if by_hash:
+        cause = f"{len(by_hash)} keys have a hash that begins with {reference!r}"
+    elif not accepts_name:
+        cause = f"no key of the account has a hash that begins with {reference!r}"
+    elif by_name:
+        cause = f"{len(by_name)} keys have the name {reference!r}"
+    else:
+        cause = f"no key of the account has the name {reference!r} or a hash that begins with it"
+    raise InvalidRequestError(f"{cause}; {advice}")
+
+
+def _format_keys(entries: Iterable[KeyListEntry]) -> str:
+    keys = (entry.key for entry in entries)
+    return format_names(
+        [f"{key.hash[:_SHORT_HASH_CHARS]} {quote_untrusted(key.name)}" for key in keys]
+    )
 
 
 def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:

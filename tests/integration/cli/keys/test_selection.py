@@ -12,17 +12,32 @@ from tests.support.unmanaged import make_key
 def test_a_key_is_selected_by_its_name_unless_that_is_ambiguous(stand) -> None:
     key = make_key(stand, "Chat bot")
     twins = [make_key(stand, "twin") for _ in range(2)]
-    make_key(stand, key[:3])
-    make_key(stand, key[:12])
     assert stand.call("keys", "limit", "Chat bot", "5").exit_code == 0
     assert stand.issued()[key]["limit"] == 5
     assert stand.call("keys", "limit", key[:12], "6").exit_code == 0
-    for name, hint in (("twin", twins[1][:12]), (key[:3], key[:12]), ("chat bot", '"Chat bot"')):
+    for name, hint in (("twin", twins[1][:12]), ("chat bot", '"Chat bot"')):
         result = stand.call("keys", "limit", name, "1")
         assert (result.exit_code, hint in result.stderr) == (2, True), result.output
     assert {name: data["limit"] for name, data in stand.issued().items() if data["limit"]} == {
         key: 6
     }
+
+
+def test_a_hash_prefix_selects_its_key_even_if_another_key_has_that_name(stand) -> None:
+    key = make_key(stand, "Chat bot")
+    namesake = make_key(stand, key[:8])
+    for words in (("limit", key[:8], "5"), ("disable", key[:8])):
+        result = stand.call("keys", *words)
+        assert (result.exit_code, namesake[:12] in result.stderr) == (0, True), result.output
+    states = {name: (data["limit"], data["disabled"]) for name, data in stand.issued().items()}
+    assert states == {key: (5, True), namesake: (None, False)}
+
+
+def test_disable_answers_a_name_with_the_hash_to_pass(stand) -> None:
+    key = make_key(stand, "Chat bot")
+    result = stand.call("keys", "disable", "Chat bot")
+    assert (result.exit_code, key[:12] in result.stderr) == (2, True)
+    assert not stand.issued()[key]["disabled"]
 
 
 @pytest.mark.usefixtures("fixed_date")
