@@ -5,10 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from functools import partial
 
-from rotator.core.keys.age_records import (
-    AgeRecord,
-    build_age_record,
-)
+from rotator.core.keys.age_records import AgeRecord, adds_evidence, build_age_record
 from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
@@ -20,17 +17,18 @@ from rotator.errors import AuditUnavailableError, ServiceError
 
 
 def record_key_ages(context: Context, account: AccountListing | None) -> None:
-    """Store today's record, unless there is one or the listing may lack keys. Errors are logged."""
+    """Store a listing's record, unless it adds no evidence or may lack keys. Errors are logged."""
     if account is None or not account.is_complete or context.is_stopping():
         return
     at = account.started_at
+    record = build_age_record(account.keys.values(), at, partial(_find_owner, context))
 
     def append(records: tuple[AgeRecord, ...], now: datetime) -> tuple[AgeRecord, ...] | None:
         # With a wrong local clock, the record would vouch for another day.
         is_skewed = abs(context.clock.now() - now) > MAX_CLOCK_SKEW
-        if is_skewed or any(record.at.date() == at.date() for record in records):
+        if is_skewed or not adds_evidence(record, records):
             return None
-        return *records, build_age_record(account.keys.values(), at, partial(_find_owner, context))
+        return *records, record
 
     try:
         locate_key_ages(format_period_name("monthly", at), partial(log.error, "%s")).update(

@@ -22,4 +22,5 @@ def test_the_release_before_the_records_permits_and_tolerates_them(stand, releas
 
     earlier.do("rotate billing-api")
     earlier.do("history", "audit verify")
-    assert stand.call("keys", "--older-than", "90d", "--since", "1ms").exit_code == 0
+    report = stand.document("keys", "--older-than", "90d", "--since", "1d", code=3)["compliance"]
+    assert report["first_record_at"] is not None

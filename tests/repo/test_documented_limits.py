@@ -17,6 +17,7 @@ CONSTANTS = {
     "cron expression": "rotator.config.schema._MAX_CRON_CHARS",
     "windows, or blackouts, of one policy": "rotator.config.targets.MAX_WINDOWS_OR_BLACKOUTS",
     "duration": "rotator.core.scheduling.durations.MAX_DURATION.days",
+    "period of `keys --since`": "rotator.services.account.compliance.MAX_PERIOD.days",
     "`.env` file that `init` reads": "rotator.wiring.source_files._MAX_FILE_BYTES",
     "text of `--why`": "rotator.cli.common.options._MAX_REASON_CHARS",
     "input of `leaked`": "rotator.cli.commands.leaked.input_reader.MAX_INPUT_BYTES",

@@ -74,9 +74,10 @@ _MAX_ROWS_ON_TERMINAL = 40
 
 def _parse_period(value: str) -> timedelta:
     period = parse_duration_option(value)
-    if not timedelta() < period <= MAX_PERIOD:
+    # Otherwise "12m", meant as twelve months, would pass after twelve minutes of records.
+    if not timedelta(days=1) <= period <= MAX_PERIOD:
         raise click.BadParameter(
-            f"must be more than 0 and at most {MAX_PERIOD.days}d, such as 365d"
+            f"must be from 1d to {MAX_PERIOD.days}d, such as 365d for a year (m means minutes)"
         )
     return period
 

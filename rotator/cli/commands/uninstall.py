@@ -131,6 +131,7 @@ def _print_plan(config: Config, plan: UninstallPlan | None, *, is_brief: bool = 
     echo("This will be removed permanently:")
     _print_item("the schedule", schedules)
     echo(f"- rotator's state: {pluralize(plan.document_count, 'record')} at {config.backend.state}")
+    echo("- including any spending reports and compliance records", indent=4)
     _print_item(
         f"including the data of targets that are not in {config.source} (another configuration may still use them)",
         plan.unconfigured_targets,

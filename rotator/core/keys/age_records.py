@@ -65,6 +65,24 @@ def build_age_record(
     return AgeRecord(at, len(working), tuple(recorded))
 
 
+def adds_evidence(record: AgeRecord, stored: Iterable[AgeRecord]) -> bool:
+    """Return whether a record is the first of its day, or has an older key than the day's others.
+
+    An older key has been enabled again, for example by a rollback, and may be gone by tomorrow.
+    """
+    return all(
+        _get_earliest_creation(record) < _get_earliest_creation(other)
+        for other in stored
+        if other.at.date() == record.at.date()
+    )
+
+
+def _get_earliest_creation(record: AgeRecord) -> datetime:
+    if not record.oldest:
+        return record.at
+    return record.oldest[0].created_at or _UNKNOWN_CREATION
+
+
 def encode_age_records(records: tuple[AgeRecord, ...]) -> dict[str, Any]:
     """Return a month's document. Records refer to keys by position, because most keys recur daily."""
     keys = dict.fromkeys(key for record in records for key in record.oldest)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from rotator.config import Config
+from rotator.core.formatting import format_age
 from rotator.core.keys.age_records import build_age_record
 from rotator.core.keys.compliance import ComplianceReport, assess_compliance
 from rotator.core.keys.owner import UNKNOWN_OWNER
+from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.engine.storage.key_ages import read_key_ages
+from rotator.errors import OperatorActionRequiredError
 from rotator.services.account.keys import KeyListEntry, list_keys_with_owners
 from rotator.services.common.clock import current_time
 from rotator.services.common.connection import Caller, open_runtime
@@ -29,10 +32,12 @@ def check_compliance(
 
     Raises:
         ServiceError: the keys could not be listed, or the records could not be read.
+        OperatorActionRequiredError: this machine's clock is wrong.
     """
     with open_runtime(config, Mode.KEYS, caller) as runtime:
         entries = list_keys_with_owners(runtime, caller, may_skip=False)
         now = current_time()
+        _require_correct_clock(now, runtime.issuer.current_time())
         start = now - period
         # A record can cover up to `max_age` after it.
         stored = read_key_ages(runtime.ledgers, start - min(max_age, MAX_PERIOD), now, caller.warn)
@@ -40,3 +45,12 @@ def check_compliance(
     keys = [entry.key for entry in entries]
     current = build_age_record(keys, now, lambda key: owners[key.hash], max_keys=len(keys))
     return entries, assess_compliance(stored, current, max_age, start)
+
+
+def _require_correct_clock(now: datetime, openrouter_time: datetime | None) -> None:
+    """Refuse a verdict that would cover another period, and might understate each key's age."""
+    if openrouter_time is not None and (skew := abs(now - openrouter_time)) > MAX_CLOCK_SKEW:
+        raise OperatorActionRequiredError(
+            "cannot check the period, because this machine's clock differs from OpenRouter's by "
+            f"{format_age(skew.total_seconds())}: synchronize the clock, and run this command again"
+        )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import csv
 import io
+import shutil
+import tomllib
 from datetime import timedelta
 
 import pytest
@@ -112,6 +114,54 @@ def test_a_day_gets_one_record_and_only_from_a_complete_listing(stand) -> None:
     assert stand.call(*RULE, "1d").exit_code == 0
 
 
+def test_an_old_key_that_is_enabled_after_the_days_record_is_recorded_too(stand) -> None:
+    stand.write([])
+    key = make_key(stand, "notebook")
+    stand.call("keys", "disable", key)
+    stand.times.shift += timedelta(days=100)
+    run_and_wait(stand, 1)
+    for command in ("disable", "enable", "enable", "disable"):
+        stand.call("keys", command, key)
+        run_and_wait(stand, 0.01)
+    breaches = stand.document(*RULE, "1d", code=3)["compliance"]["breaches"]
+    assert ([breach["hash"] for breach in breaches], count_writes(stand)) == ([key], 3)
+
+
+def test_an_account_that_lists_no_workspace_is_recorded(stand) -> None:
+    stand.write([])
+    empty = '{"data": [], "total_count": 0}'
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, path="*/workspaces", status=200, body=empty, count=None)
+    )
+    run_and_wait(stand, 2)
+    assert stand.call(*RULE, "1d").exit_code == 0
+
+
+def test_a_wrong_clock_gives_no_verdict(stand, monkeypatch) -> None:
+    stand.write([])
+    make_key(stand, "notebook")
+    run_and_wait(stand, 100)
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times() - timedelta(days=20))
+    result = stand.call(*RULE, "30d")
+    assert (result.exit_code, result.stdout, "clock" in result.stderr) == (3, "", True)
+
+
+def test_the_records_survive_a_restore_and_a_move_until_the_uninstall(embedded) -> None:
+    embedded.write([])
+    run_and_wait(embedded, 2)
+    backup = str(embedded.folder / "backup.db")
+    store = tomllib.loads(embedded.path.read_text())["store"]["path"]
+    moved = str(embedded.folder / "moved")
+    assert embedded.call("store", "backup", backup).exit_code == 0
+    shutil.rmtree(store)
+    assert embedded.call("store", "restore", backup, "--yes").exit_code == 0
+    assert embedded.call("store", "move", moved, "--yes").exit_code == 0
+    embedded.path.write_text(embedded.path.read_text().replace(f'"{store}"', f'"{moved}"'))
+    assert embedded.call(*RULE, "1d").exit_code == 0
+    assert "compliance records" in embedded.call("uninstall", "--yes").stdout
+    assert "The period has no records" in embedded.call(*RULE, "1d").stdout
+
+
 def test_the_daemon_stores_the_record(stand) -> None:
     stand.start("run")
     eventually(lambda: count_writes(stand), "the record is stored")
@@ -131,7 +181,7 @@ def test_unusable_records_prove_nothing_and_do_not_fail_a_run(stand) -> None:
 
 
 @pytest.mark.parametrize(
-    "words", ["0s", "9999d", "1d --unlimited", "1d --idle 7d", "1d --key-file /dev/null"]
+    "words", ["12m", "9999d", "1d --unlimited", "1d --idle 7d", "1d --key-file /dev/null"]
 )
 def test_a_request_that_would_prove_less_than_it_seems_is_refused(stand, words) -> None:
     assert stand.call(*RULE, *words.split()).exit_code == 2
