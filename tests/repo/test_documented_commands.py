@@ -334,7 +334,9 @@ EXAMPLES = [
 @pytest.mark.full
 @pytest.mark.parametrize("example", EXAMPLES)
 def test_each_example_in_the_command_reference_runs(request, monkeypatch, example: str) -> None:
-    stand = request.getfixturevalue("embedded" if "rotator store" in example else "stand")
+    names_file = "~/billing/.env" in example
+    is_embedded = names_file or "rotator store" in example
+    stand = request.getfixturevalue("embedded" if is_embedded else "stand")
     group = NO_PLANS.format(name="customers") if "no plans" in example else samples("toml")[0]
     added = ["billing"] if "rotator remove" in example else []  # the name in the examples of `add`
     stand.write(["billing-api", "search", *added], more=group)
@@ -345,6 +347,9 @@ def test_each_example_in_the_command_reference_runs(request, monkeypatch, exampl
     run(stand, "rotator run --once")
     if "customer add" not in example:
         run(stand, "rotator customer add acme beta")
+    if names_file:
+        (stand.folder / "shop.env").write_text(f"OPENROUTER_API_KEY={stand.make_key()}\n")
+        run(stand, "rotator add shop.env --yes")
     if "store restore" in example:
         run(stand, "rotator store backup rotator-backup.db")
     key_hash = stand.served()
@@ -364,6 +369,7 @@ def test_each_example_in_the_command_reference_runs(request, monkeypatch, exampl
     for shown, real in {
         "2026-12-28": f"{now + timedelta(days=9):%Y-%m-%d}",
         "2026-11": f"{now:%Y-%m}",
+        "~/billing/.env": str(stand.folder / "shop.env"),
         "3f9a21c07b44": key_hash[:12],
         "4c5e...": hashlib.sha256(last_line).hexdigest(),
         "/var/log/rotator/audit.jsonl*": "audit.jsonl",
