@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -15,7 +16,6 @@ from rotator.adapters.openrouter.attachments import (
     start_countdown,
 )
 from rotator.adapters.openrouter.errors import SERVICE, RequestResult
-from rotator.adapters.openrouter.keys import KeyParser
 from rotator.adapters.openrouter.listing import PAGE_OVERLAP_ROWS, PAGE_SIZE
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
@@ -30,6 +30,9 @@ _ROUTES = {
     AttachmentKind.MODERATION_POLICY: "moderation",
     AttachmentKind.RATE_LIMIT_POLICY: "capacity",
 }
+_ORGANIZATIONS_ONLY_PATTERN = re.compile(r"only \w+ (for|to) organization(s\b|-owned| accounts)")
+"""Follows the wording with which OpenRouter rejects a key's creator on a personal account."""
+
 _BETA_TIMEOUT_SECONDS = 3.0
 """The timeout for listing rate limit policies, whose failure must not use up a rotation's time."""
 
@@ -75,24 +78,30 @@ class PoliciesApi:
             try:
                 summaries += self._list_policies_of_kind(kind, workspace, time_left)
             except RejectedError as error:
-                is_personal = error.status == 400 and self._is_personal_account(time_left)
+                is_personal = error.status == 400 and self._is_personal_account(error, time_left)
                 if error.status != 404 and not is_personal:
                     raise
                 if kind is AttachmentKind.BUDGET_POLICY:
                     return ()  # the account does not have guardrail policies
         return tuple(dict.fromkeys(summaries))
 
-    def _is_personal_account(self, time_left: Callable[[], float]) -> bool:
+    def _is_personal_account(
+        self, rejection: RejectedError, time_left: Callable[[], float]
+    ) -> bool:
         """Return whether the account is known to be personal, which explains a 400 for policies.
 
-        In an organization, ignoring the error could take a budget from the next key.
+        In an organization, ignoring the error could take a budget from the next key. So if
+        OpenRouter does not report the account's type, only the message of the rejection can show it.
         """
-        parse = partial(KeyParser().parse_caller_key, uses_management_key=True)
         try:
-            caller = self._request("read the account's type", "/key", parse, {}, time_left())
+            caller = self._request(
+                "read the account's type", "/key", _parse_caller, {}, time_left()
+            )
         except (RejectedError, UnauthorizedError):
             return False
-        return caller.is_personal_account
+        if "organization_id" in caller:
+            return caller["organization_id"] is None
+        return _ORGANIZATIONS_ONLY_PATTERN.search(rejection.detail) is not None
 
     def _list_beta_policies(
         self, kind: AttachmentKind, workspace: str | None, seconds: float
@@ -276,3 +285,9 @@ def _parse_assignment_state(result: RequestResult) -> _AssignmentState | None:
     return (
         _AssignmentState(assigned, defaults, opted_out) if all(map(is_valid_id, assigned)) else None
     )
+
+
+def _parse_caller(result: RequestResult) -> dict[str, Any] | None:
+    """Return the fields with which the management key describes itself, or None."""
+    data = (parse_success_body(result) or {}).get("data")
+    return data if isinstance(data, dict) else None

@@ -106,6 +106,23 @@ def test_a_400_for_policies_means_none_only_on_a_personal_account(user, organiza
     rotate_or_explain(user, "/guardrails/policies/budget")
 
 
+@pytest.mark.parametrize(
+    ("message", "code"),
+    [("Policies are only available for organizations", 0), ("Invalid organization ID", 1)],
+)
+def test_a_400_for_policies_can_show_that_an_account_of_unknown_type_is_personal(
+    user, message, code
+):
+    user.add(user.env)
+    user.account.deviations.organization_id_missing = True
+    body = f'{{"error": {{"code": 400, "message": "{message}"}}}}'
+    path = "*/guardrails/policies/*"
+    user.stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, status=400, path=path, body=body, count=None)
+    )
+    user.run("rotate", "billing", code=code)
+
+
 def test_a_personal_account_of_unknown_type_rotates_and_loses_nothing(user):
     user.add(user.env)
     user.account.deviations.organization_id_missing = True
