@@ -26,13 +26,9 @@ class UnaccountedCause(StrEnum):
 
 _DESCRIPTIONS = {
     UnaccountedCause.IN_FILE: (
-        "enabled and in {detail}, a file of {target}, but owned by no target. If the application "
-        "should not use such a key, delete it from the file, and restart the application"
+        "enabled and in {detail}, a file of {target}, but owned by no target"
     ),
-    UnaccountedCause.LEDGER_MISSING: (
-        "enabled and created for {target}, which has no ledger. If the store was restored from a "
-        "backup, add {target} again"
-    ),
+    UnaccountedCause.LEDGER_MISSING: ("enabled and created for {target}, which has no ledger"),
     UnaccountedCause.LEDGER_UNREADABLE: (
         "enabled and created for {target}, whose ledger cannot be read: {detail}"
     ),
@@ -49,6 +45,7 @@ class UnaccountedKeys:
     Attributes:
         detail: the file's path, why the ledger is unreadable, or "".
         policy_lines: the lines that the Vault policy lacks for the target.
+        has_marker: for keys in a file, whether this installation created any of them.
     """
 
     cause: UnaccountedCause
@@ -56,6 +53,27 @@ class UnaccountedKeys:
     hashes: tuple[str, ...]
     detail: str = ""
     policy_lines: tuple[str, ...] = ()
+    has_marker: bool = False
+
+    def describe(self) -> str:
+        """Return why rotator does not manage the keys, and the next step if a safe one is known."""
+        text = _DESCRIPTIONS[self.cause].format(target=self.target, detail=self.detail)
+        if self.cause is UnaccountedCause.LEDGER_MISSING:
+            return (
+                f"{text}. If a restore of the store has lost {self.target}, add it again. "
+                f"If {self.target} is no longer needed, run `rotator keys disable KEY`."
+            )
+        if self.has_marker:
+            return (
+                f"{text}. If the store was restored from an older copy, the application still "
+                f"needs its key: follow the advice of `rotator status {self.target}`."
+            )
+        if self.cause is UnaccountedCause.IN_FILE:
+            return (
+                f"{text}. If nothing should use such a key, delete it from the file, restart the "
+                "application, and then run `rotator keys disable KEY`."
+            )
+        return f"{text}."
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,12 +91,11 @@ class UnaccountedReport:
         """Yield the lines of the summary, which is empty if a complete search found nothing."""
         shown = self.groups if show_all else self.groups[:_MAX_GROUPS]
         if shown:
-            yield "Unaccounted keys (if nothing needs one, run `rotator keys disable KEY`):"
+            yield "Unaccounted keys, which applications may be using:"
         for group in shown:
             limit = len(group.hashes) if show_all else _MAX_KEYS_IN_GROUP
             keys = format_names([key_hash[:12] for key_hash in group.hashes], limit)
-            text = _DESCRIPTIONS[group.cause].format(target=group.target, detail=group.detail)
-            yield f"  {keys}: {text}."
+            yield f"  {keys}: {group.describe()}"
         if hidden := sum(len(group.hashes) for group in self.groups[len(shown) :]):
             yield f"  and {hidden} more: see `rotator status --all`"
         if self.gaps:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from rotator.core.formatting import format_names
+from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.keys.unaccounted import UnaccountedCause, UnaccountedKeys, UnaccountedReport
 from rotator.core.ledger.model import Ledger
@@ -23,7 +24,7 @@ MAX_CUSTOMER_LEDGERS = 200
 """A removed group can have thousands of customers, and each ledger takes a request."""
 
 MAX_LOOKUPS_PER_FILE = 20
-"""Without a key listing, each unknown key in a file takes a request."""
+"""Each key in a file that no listing has takes a request."""
 
 _DENIED = (RejectedError, UnauthorizedError)
 """For a token that may not look itself up, a denied read looks like an invalid token."""
@@ -66,7 +67,7 @@ class _Search:
         self.gaps: list[str] = []
         self._context = context
         self._index = context.fleet.index
-        self._account = account
+        self._keys: dict[str, IssuedKey | None] = dict(account.keys) if account else {}
         self._find_policy_lines = find_policy_lines
         self._ledgers: dict[str, Ledger | None] = {}
         self._read_errors: dict[str, str] = {}
@@ -82,10 +83,14 @@ class _Search:
             if not digests or (ledger := self._read_own_ledger(target)) is None:
                 continue
             digests = [digest for digest in digests if not ledger.tracks_key(digest)]
-            if self._account is None and len(digests) > MAX_LOOKUPS_PER_FILE:
-                self.gaps.append(f"{file.path} has too many keys: run `rotator status`")
-            elif working := self._select_working(digests):
-                yield UnaccountedKeys(UnaccountedCause.IN_FILE, target.name, working, file.path)
+            if sum(digest not in self._keys for digest in digests) > MAX_LOOKUPS_PER_FILE:
+                self.gaps.append(f"{file.path} has too many unknown keys to look up")
+                digests = [digest for digest in digests if digest in self._keys]
+            if working := self._select_working(digests):
+                has_marker = any(map(self._has_own_marker, working))
+                yield UnaccountedKeys(
+                    UnaccountedCause.IN_FILE, target.name, working, file.path, has_marker=has_marker
+                )
 
     def search_ledgers(self, account: AccountListing) -> Iterator[UnaccountedKeys]:
         """Yield the keys whose ledger is unusable, and the old keys that the policy has dropped."""
@@ -176,6 +181,12 @@ class _Search:
         return tuple(key for key in hashes if find_invalid_reason(self._look_up(key), now) is None)
 
     def _look_up(self, key_hash: str) -> IssuedKey | None:
-        if self._account is None:
-            return self._context.issuer.get(key_hash)
-        return self._account.keys.get(key_hash)
+        # A listing lacks the workspaces that the management key may not list.
+        if key_hash not in self._keys:
+            self._keys[key_hash] = self._context.issuer.get(key_hash)
+        return self._keys[key_hash]
+
+    def _has_own_marker(self, key_hash: str) -> bool:
+        key = self._look_up(key_hash)
+        marker = parse_marker(key.name) if key else None
+        return marker is not None and marker.installation == self._context.identity.installation

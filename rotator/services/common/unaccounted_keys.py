@@ -37,26 +37,34 @@ def search_unaccounted_keys(
 
 
 def warn_about_unaccounted_keys(
-    runtime: Runtime, context: Context, caller: Caller, removed: Iterable[Target] = ()
+    runtime: Runtime | None, context: Context, caller: Caller, removed: Iterable[Target] = ()
 ) -> None:
     """Name the keys that a revocation has not touched. Call it last, so that it delays nothing.
 
     Args:
+        runtime: None if the store is unavailable.
         removed: targets outside the configuration whose files are searched too.
     """
     if caller.should_stop():
         return
-    try:
-        listing = list_account_keys(context, frozenset())
-    except ServiceError as error:
-        report = UnaccountedReport(gaps=(error.summary,))
-    else:
-        targets = (*runtime.config.targets, *removed)
-        report = search_unaccounted_keys(runtime, context, targets, listing)
+    report = _list_and_search(runtime, context, removed)
     for line in report.summarize():
         caller.warn(line)
     if report.list_policy_lines():
         caller.warn("`rotator status` prints the lines that the Vault policy lacks")
+
+
+def _list_and_search(
+    runtime: Runtime | None, context: Context, removed: Iterable[Target]
+) -> UnaccountedReport:
+    if runtime is None:
+        gap = "the ledgers cannot be read; run `rotator status` when the store works again"
+        return UnaccountedReport(gaps=(gap,))
+    try:
+        listing = list_account_keys(context, frozenset())
+    except ServiceError as error:
+        return UnaccountedReport(gaps=(error.summary,))
+    return search_unaccounted_keys(runtime, context, (*runtime.config.targets, *removed), listing)
 
 
 def _add_other_workspaces(context: Context, listing: AccountListing) -> AccountListing:

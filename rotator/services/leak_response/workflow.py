@@ -108,8 +108,8 @@ def respond_to_leak(
             results, notes = report_known_files(scope, results)
         callbacks.on_files_searched(notes)
         report = await_propagation(scope, results, callbacks)
-        has_stopped = any(isinstance(found, KeyResult) and found.stop.stopped for found in results)
-        if scope.runtime is not None and has_stopped:
+        stops = [result.stop for result in results if isinstance(result, KeyResult)]
+        if isinstance(access, Config) and any(not stop.interrupted for stop in stops):
             with suppress(KeyboardInterrupt):  # the report matters more than this search
                 warn_about_unaccounted_keys(scope.runtime, scope.context, caller)
         return report

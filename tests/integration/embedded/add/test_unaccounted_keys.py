@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from unittest.mock import patch
 
 import pytest
@@ -66,3 +67,42 @@ def test_a_failed_search_is_reported_and_does_not_fail_the_emergency(user):
     output = user.run("rotate", "billing", "--compromised", "--yes")
     assert "The search for unaccounted keys is incomplete" in output
     assert not user.account.works(user.hash(user.key))
+
+
+def test_a_key_that_is_newer_than_the_store_is_not_offered_for_removal(user):
+    user.add(user.env)
+    shutil.copytree(user.store, user.home / "copy")
+    user.run("rotate", "billing")
+    shutil.rmtree(user.store)
+    (user.home / "copy").rename(user.store)
+    summary = user.run("status", code=None).partition("Unaccounted keys")[2]
+    assert user.hash(*user.keys_in(user.env))[:12] in summary
+    assert "disable" not in summary
+    assert "delete" not in summary
+
+
+def test_a_key_is_found_although_the_workspaces_may_not_be_listed(user):
+    user.add(user.env)
+    workspace = user.account.add_workspace("Research", "research")
+    appended = append(user, user.create_key(workspace_id=workspace))
+    denial = Fault(kind=FaultKind.ERROR, status=403, path="*/workspaces", count=None)
+    user.stand.sandbox.faults.add(denial)
+    assert appended[:12] in user.run("rotate", "billing", "--compromised", "--yes")
+
+
+def test_a_leak_that_cannot_be_stopped_still_gets_the_summary(user):
+    user.add(user.env)
+    appended = append(user, user.create_key("pasted"))
+    denial = Fault(kind=FaultKind.ERROR, status=403, method="PATCH", count=None)
+    user.stand.sandbox.faults.add(denial)
+    with patch("rotator.cli.commands.leaked.command.read_input", user.create_key().encode):
+        assert appended[:12] in user.run("leaked", "--yes", code=1)
+
+
+def test_a_leak_without_the_store_says_that_nothing_was_searched(user):
+    user.add(user.env)
+    (user.store / "rotator.db").write_text("damaged" * 1000)
+    with patch("rotator.cli.commands.leaked.command.read_input", user.key.encode):
+        output = user.run("leaked", "--yes", code=None)
+    assert not user.account.works(user.hash(user.key))
+    assert "The search for unaccounted keys is incomplete" in output
