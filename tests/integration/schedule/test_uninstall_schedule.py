@@ -35,6 +35,13 @@ def test_a_schedule_is_removed_even_if_there_is_no_state(embedded, machine) -> N
     assert not find_schedules(embedded.path)
 
 
+def test_without_state_an_unconfirmed_uninstall_succeeds_as_in_0_7_0(embedded, machine) -> None:
+    embedded.call("service", "install", "--yes")
+    result = embedded.call("uninstall")
+    assert (result.exit_code, "the schedule was not removed" in result.stderr) == (0, True)
+    assert find_schedules(embedded.path)
+
+
 def test_the_state_stays_if_the_schedule_cannot_be_removed(embedded, machine, monkeypatch) -> None:
     def fail(*_):
         raise SchedulerError("crontab failed")
