@@ -173,11 +173,11 @@ def test_each_setup_command_is_undone_by_its_inverse(seed, scheduler):
             if random.random() < 0.3:
                 user.run("rotate", "base")
             if random.random() < 0.5:
-                user.pass_days(random.choice((1, 6, 11)))
+                user.pass_days(random.choice((1, 6, 11, 31)))
             user.use_applications()
 
         assert user.read_settings() == before
-        for days in (0, 11, 11, 11, 11):
+        for days in (0, 11, 31):
             user.pass_days(days)
             user.run("status")
         assert user.read_settings() == before

@@ -46,7 +46,7 @@ from rotator.core.rules.spending_readings import (
     compute_baseline_reading_time,
     has_spending_grown,
 )
-from rotator.core.rules.switching import LIKELY_CAUSES, is_awaiting_switch
+from rotator.core.rules.switching import LIKELY_CAUSES, is_awaiting_switch, list_newer_old_keys
 from rotator.core.scheduling.windows import find_next_opening
 from rotator.core.target import Target
 
@@ -97,7 +97,7 @@ def _plan_retiring_key(  # noqa: C901
     # A lookup counts as a drain check only if one is due, not if another step happened to need it.
     if lookup and desired.state is KeyState.UNCHANGED and desired.is_due(now):
         drain_reading = lookup.key
-        if needs := _request_served_key_lookup(snapshot, entry, drain_reading):
+        if needs := _request_newer_key_lookups(snapshot, entry, drain_reading):
             return Plan(desired.why, needs=needs)
         desired = compute_desired_state(snapshot, entry, drain_reading)
     if desired.is_due(now):
@@ -136,18 +136,23 @@ def _plan_retiring_key(  # noqa: C901
     return Plan(desired.why, findings=findings, wake_at=wake_at)
 
 
-def _request_served_key_lookup(
+def _request_newer_key_lookups(
     snapshot: Snapshot, entry: RetiringKey, reading: IssuedKey | None
 ) -> tuple[NeedKeyLookup, ...]:
-    """Return a need for the served key's current use, if an idle old key waits for only that."""
+    """Return needs for the newer keys' current use, if an idle old key waits for only that."""
     served = snapshot.ledger.served
-    if served is None or reading is None or served.hash in snapshot.lookups:
+    if served is None or reading is None:
         return ()
     policy = get_retirement_policy(snapshot)
     if not is_drained(entry, reading, policy, snapshot.earliest_now):
         return ()
     updated = apply_reading(entry, reading, policy, snapshot.earliest_now)
-    return (NeedKeyLookup(served.hash),) if is_awaiting_switch(snapshot, updated, policy) else ()
+    if not is_awaiting_switch(snapshot, updated, policy):
+        return ()
+    newer = list_newer_old_keys(snapshot, entry)
+    unread = (key for key in newer if key.looked_at is None and key.disabled_at is None)
+    hashes = (served.hash, *(key.hash for key in unread))
+    return tuple(NeedKeyLookup(key_hash) for key_hash in hashes if key_hash not in snapshot.lookups)
 
 
 def _should_take_readings(

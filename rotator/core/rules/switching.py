@@ -94,14 +94,23 @@ def _was_newer_key_used(snapshot: Snapshot, entry: RetiringKey) -> bool:
     served = snapshot.find_served_key()
     if served is not None and _has_spent_since(served, last_use, snapshot.earliest_now):
         return True
+    # A key that was replaced in this run has no recorded reading yet, but may have a lookup.
+    newer = list_newer_old_keys(snapshot, entry)
+    readings: list[RetiringKey | IssuedKey] = [*newer]
+    readings += filter(None, (snapshot.find_key(key.hash) for key in newer))
+    return any(key.usage and key.last_used_at and key.last_used_at > last_use for key in readings)
+
+
+def list_newer_old_keys(snapshot: Snapshot, entry: RetiringKey) -> list[RetiringKey]:
+    """Return the keys that rotator created in an old key's place, and has replaced since."""
     # An older key that a rollback served in between may have spent before that rollback.
-    return any(
-        newer.minted_by_us and newer.usage and newer.last_used_at and newer.last_used_at > last_use
+    return [
+        newer
         for newer in (*snapshot.ledger.retiring, *snapshot.ledger.deleted)
-        if newer.since > entry.since
+        if newer.minted_by_us and newer.since > entry.since
         if not entry.minted_by_us
         or (newer.minted_at or newer.since) >= (entry.minted_at or entry.since)
-    )
+    ]
 
 
 def _has_spent_since(key: IssuedKey, since: datetime, now: datetime) -> bool:
