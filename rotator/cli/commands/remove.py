@@ -175,6 +175,8 @@ def _print_target_preview(plan: RemovePlan, removal: TargetRemoval) -> None:
 def _list_config_rows(plan: RemovePlan, removal: TargetRemoval) -> Iterator[Row]:
     if removal.edit.has_target:
         yield "Removes", f"its [[target]] from {plan.config.source}"
+    if removal.edit.policy is not None:
+        yield "Removes", f"its policy {removal.edit.policy}, which no other target uses"
     for hook in removal.edit.hooks:
         yield "Removes", f"its hook: {hook}"
     for hook in removal.edit.shared_hooks:

@@ -39,9 +39,12 @@ def is_failed_addition(snapshot: Snapshot) -> bool:
 
     Such a target may have created keys whose response was lost, but nobody has their plaintext.
     """
-    ledger = snapshot.ledger
     if snapshot.target.is_configured or snapshot.secret.version:
         return False
+    return _has_published_no_key(snapshot.ledger)
+
+
+def _has_published_no_key(ledger: Ledger) -> bool:
     return not list_application_keys(ledger) or find_unreplaced_key(ledger) is not None
 
 
@@ -76,12 +79,32 @@ class ForgetUnreplacedKey:
 
 
 @dataclass(frozen=True, slots=True)
+class RecordRevocation:
+    """Record that `rotator remove` disabled some keys at `at`, which starts their quarantine."""
+
+    audit_name: ClassVar[str] = "retire"
+
+    keys: frozenset[str]
+    at: datetime
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the old keys among `keys` as disabled."""
+        # The keys of failed attempts keep their reason, which shows that they were not published.
+        published = {key.hash for key in list_application_keys(ledger)}
+        ledger = edits.ForceRetireKeys(self.keys & published).apply(ledger)
+        for key in ledger.retiring:
+            if key.hash in self.keys:
+                disabled = replace(key, disabled_at=self.at, enabled_by_hand=False)
+                ledger = ledger.with_retiring_key(disabled)
+        return ledger
+
+
+@dataclass(frozen=True, slots=True)
 class RecordRemoval:
     """Record that an operator removed the target.
 
     Attributes:
         kept: the hashes of the keys that the application may have. All other old keys retire.
-        disabled: the hashes of the keys that were disabled at `at`.
         keeps_hold: whether a hold stays. It protects the kept keys from a daemon that still has the
             target, and from earlier releases.
     """
@@ -89,17 +112,16 @@ class RecordRemoval:
     audit_name: ClassVar[str] = "remove_target"
 
     kept: frozenset[str]
-    disabled: frozenset[str]
-    at: datetime
+    revocation: RecordRevocation
     keeps_hold: bool
 
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the ledger without its failure, which nothing could end later."""
         ledger = (edits.CLEAR_FAILURE if self.keeps_hold else edits.RELEASE_HOLD).apply(ledger)
-        ledger = ForgetUnreplacedKey().apply(edits.ForceRetireKeys(self.disabled).apply(ledger))
+        ledger = ForgetUnreplacedKey().apply(self.revocation.apply(ledger))
+        if _has_published_no_key(ledger):
+            return ledger
         for key in ledger.retiring:
-            if key.hash in self.disabled:
-                ledger = ledger.with_retiring_key(replace(key, disabled_at=self.at))
-            elif key.hash not in self.kept and key.removal is RemovalMode.AFTER_GRACE:
+            if key.hash not in self.kept and key.removal is RemovalMode.AFTER_GRACE:
                 ledger = ledger.with_retiring_key(replace(key, why=Reason.RETIRED))
         return ledger

@@ -59,6 +59,13 @@ def is_left_over(former: Ledger, current: Ledger) -> bool:
     )
 
 
+def was_retired_by_former_name(former: Ledger, key: RetiringKey) -> bool:
+    """Return whether an old key of the current name was already an old key before the rename."""
+    if is_vacant(former):
+        return (key.first_since or key.since) < former.first_seen + _TICK  # see `VacateLedger`
+    return any((old.hash, old.since) == (key.hash, key.since) for old in former.retiring)
+
+
 def _list_old_keys(ledger: Ledger) -> tuple[RetiringKey, ...]:
     return tuple(key for key in ledger.retiring if not key.never_served)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 
@@ -74,17 +74,19 @@ def _plan_period(
         return None
     users = read_target_policies(text)
     current = users.get(name, DEFAULT_POLICY_NAME)
-    # A later target gets the default policy, and a customer's settings can name any policy.
-    is_shared = (
-        current == DEFAULT_POLICY_NAME
-        or bool(config.groups)
-        or list(users.values()).count(current) > 1
-    )
-    if not is_shared:
+    if not is_policy_shared(config, users, current):
         return PeriodChange(request.every, current)
     taken = {*read_policy_names(text), *(other.period.policy for other in others if other.period)}
     policy = find_free_name(name, taken.__contains__)
     return PeriodChange(request.every, policy, copied_from=current)
+
+
+def is_policy_shared(config: Config, users: Mapping[str, str], policy: str) -> bool:
+    """Return whether a policy may apply to several targets, given each target's policy by name."""
+    # A later target gets the default policy, and a customer's settings can name any policy.
+    if policy == DEFAULT_POLICY_NAME or config.groups:
+        return True
+    return list(users.values()).count(policy) > 1
 
 
 def _plan_limit_removal(plan: TargetPlan, current: KeySettings) -> TargetPlan:

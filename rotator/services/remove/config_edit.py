@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from rotator.config import Config, editor, toml_edit
 from rotator.services.add.config_edit import refuse_uneditable
+from rotator.services.add.settings import is_policy_shared
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,15 +17,17 @@ class ConfigRemoval:
         has_target: whether the configuration had the target, and not only its hooks.
         hooks: a description of each hook that is removed.
         shared_hooks: a description of each hook that stays, because it names other targets too.
+        policy: the name of the policy that is removed, or None.
     """
 
     has_target: bool
     hooks: tuple[str, ...]
     shared_hooks: tuple[str, ...]
+    policy: str | None
 
 
 def remove_from_config(config: Config, text: str, name: str) -> tuple[str, ConfigRemoval]:
-    """Return the text without a target and its hooks, and the changes. No file is changed.
+    """Return the text without a target, its hooks and its own policy, and the changes.
 
     Raises:
         AddRefusedError: the text cannot be edited.
@@ -32,6 +35,7 @@ def remove_from_config(config: Config, text: str, name: str) -> tuple[str, Confi
     hooks = {index: hook for index, hook in enumerate(config.hooks) if name in hook.targets}
     own = [index for index, hook in hooks.items() if set(hook.targets) == {name}]
     names = [target.name for target in config.targets]
+    policy = _find_own_policy(config, text, name)
     with refuse_uneditable(config):
         # Going backwards keeps the positions of earlier hooks valid.
         for index, hook in reversed(hooks.items()):
@@ -41,10 +45,19 @@ def remove_from_config(config: Config, text: str, name: str) -> tuple[str, Confi
                 text = editor.remove_hook_target(text, index, hook.targets, name)
         if name in names:
             text = editor.remove_target(text, names.index(name))
+        if policy is not None:
+            text = toml_edit.remove_table(text, ("policy", policy))
     return text, ConfigRemoval(
         has_target=name in names,
         hooks=tuple(editor.describe_hook(hooks[index]) for index in own),
         shared_hooks=tuple(
             editor.describe_hook(hooks[index]) for index in hooks if index not in own
         ),
+        policy=policy,
     )
+
+
+def _find_own_policy(config: Config, text: str, name: str) -> str | None:
+    """Return the policy that `add --every` names after a target, if nothing else can use it."""
+    users = editor.read_target_policies(text)
+    return name if users.get(name) == name and not is_policy_shared(config, users, name) else None

@@ -6,17 +6,20 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from fnmatch import fnmatchcase
+from itertools import chain
 from pathlib import Path
 
 from rotator.config.targets import HookTable
 from rotator.core.formatting import format_names
 from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey, TrackedKey
-from rotator.core.model.snapshot import Snapshot
+from rotator.core.model.snapshot import PeerEntry, Snapshot
 from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.removal import is_failed_addition
+from rotator.core.rules.renames import was_retired_by_former_name
 from rotator.core.rules.switching import LATE_USE_REPORTED_FOR
 from rotator.core.target import NOTIFY_HOOK, HookEvent, Target
 from rotator.engine.context import Context
@@ -41,7 +44,7 @@ class KeyDecision:
     """The fate of one key.
 
     Attributes:
-        cause: why the key is kept, as a clause such as "it is the served key", or "".
+        cause: the reason for the fate, as a clause such as "it is the served key", or "".
         is_shared: whether the key is kept for another target, so that ``--revoke`` keeps it too.
         restored_limit: the limit that the key gets back, or None if its limit stays.
     """
@@ -74,6 +77,12 @@ def decide_keys(
     if revoke and not _has_other_owner(context, snapshot.target):
         for former in context.fleet.index.list_former_keys(snapshot.target, ledger):
             entries.setdefault(former.hash, former)
+    peers = context.fleet.index.peer_entries(snapshot.target.name, account).values()
+    inherited = {peer.key.hash: peer.key for peer in chain(*peers) if _is_inherited(snapshot, peer)}
+    if revoke:
+        entries |= inherited
+    else:  # the new name decides when the old keys that it inherited retire
+        entries = {key.hash: key for key in entries.values() if key.hash not in inherited}
     decisions = []
     for entry in entries.values():
         # The listing lacks the workspaces that cannot be listed.
@@ -85,6 +94,9 @@ def decide_keys(
         shared = _describe_other_users(context, snapshot, entry)
         use = _describe_possible_use(snapshot, ledger, entry, account, awaits_hook=awaits_hook)
         decision = replace(_decide(key, use, shared, revoke=revoke), is_leaked=entry.compromised)
+        is_lost = is_failed_addition(snapshot) and snapshot.find_own_marker(key) is not None
+        if is_lost and not (revoke or shared):
+            decision = _decide_lost_key(key)
         if is_handed_over and not (shared or entry.limit_kept):
             limit = find_limit_to_restore(snapshot, key, account)
             decision = replace(decision, restored_limit=limit)
@@ -101,6 +113,22 @@ def _decide(key: IssuedKey, use: str, shared: str, *, revoke: bool) -> KeyDecisi
     if revoke:
         return KeyDecision(key.hash, KeyFate.REVOKED, key)
     return KeyDecision(key.hash, KeyFate.KEPT if use else KeyFate.RETIRES, key, use)
+
+
+def _decide_lost_key(key: IssuedKey) -> KeyDecision:
+    """Return the fate of a key that a failed `add` created. Without a secret, no run retires it."""
+    if key.usage or key.last_used_at:  # a restored store may not know that the key was published
+        return KeyDecision(key.hash, KeyFate.KEPT, key, "it has been used")
+    return KeyDecision(key.hash, KeyFate.REVOKED, key, "it was never published or used")
+
+
+def _is_inherited(snapshot: Snapshot, peer: PeerEntry) -> bool:
+    """Return whether a peer is the target's new name, and has its old key only through the rename."""
+    former = snapshot.observed_ledger.ledger
+    if former is None or not isinstance(peer.key, RetiringKey):
+        return False
+    is_new_name = peer.target.is_configured and peer.target.secret == snapshot.target.secret
+    return is_new_name and was_retired_by_former_name(former, peer.key)
 
 
 def _list_entries(
@@ -210,7 +238,11 @@ def _describe_other_users(context: Context, snapshot: Snapshot, entry: TrackedKe
     }
     if not entry.compromised:
         peers = index.peer_entries(target.name, [entry.hash]).get(entry.hash, ())
-        users.update(peer.target.name for peer in peers if peer.target.is_configured)
+        users.update(
+            peer.target.name
+            for peer in peers
+            if peer.target.is_configured and not _is_inherited(snapshot, peer)
+        )
         users.update(
             other.name
             for other in index.all_targets()

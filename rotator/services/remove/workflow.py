@@ -12,11 +12,10 @@ from dataclasses import replace
 from rotator.config import Config
 from rotator.core.ledger import edits
 from rotator.core.rules.delivery_retries import has_failed_delivery
-from rotator.core.rules.removal import RecordRemoval
+from rotator.core.rules.removal import RecordRemoval, RecordRevocation
 from rotator.engine.actions.direct import set_key_disabled, set_limit_without_plan
-from rotator.engine.observation.known_files import (
-    store_known_files,
-)
+from rotator.engine.actions.rename import complete_rename
+from rotator.engine.observation.known_files import store_known_files
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.storage.audit import audit_command
@@ -77,6 +76,7 @@ def _forget_file(edited: Config, removal: FileRemoval, caller: Caller) -> None:
         context = runtime.context()
         runtime.audit_start(context)
         audit_command(context, "remove", target.name, current_operator(), removal.file)
+        complete_rename(context, observe(context, target))
         record = store_known_files(context, target)
         snapshot = observe(context, target).snapshot
         if snapshot.observed_ledger.ledger is None or not has_failed_delivery(snapshot):
@@ -100,21 +100,27 @@ def _settle_keys(config: Config, removal: TargetRemoval, caller: Caller, *, revo
         for decision in removal.keys:
             if (limit := decision.restored_limit) is not None:
                 set_limit_without_plan(context, decision.key, limit, target.name)
+        disabled = frozenset(decision.hash for decision in revoked)
+        revocation = RecordRevocation(disabled, context.clock.now())
+        context, _ = runtime.load_targets(context, caller.warn)
+        owner = context.fleet.index.find_target_by_secret(target.secret) or target
+        # A rename that is stored later would overwrite the records below, or inherit the removal.
+        complete_rename(context, observe(context, owner))
+        if removal.successor is not None and disabled:
+            edit_ledger(context, owner, revocation)
         # From now on, only the record says which files keep an old key enabled.
         if target.files or target.imported_from:
             store_known_files(context, target)
         # Keys that no longer work retire too, so that nothing delays their deletion.
         kept = frozenset(decision.hash for decision in removal.select_keys(KeyFate.KEPT))
-        disabled = frozenset(decision.hash for decision in revoked)
         stopped = {decision.hash for decision in removal.select_keys(KeyFate.STAYS_DISABLED)}
         # A key that stays only for another target's sake retires once that target has replaced it.
         is_handed_over = not revoke and removal.successor is None
         record_kept_keys(context, target, kept | stopped if is_handed_over else frozenset())
         keeps_hold = removal.is_held and not revoke
-        edit_ledger(context, target, RecordRemoval(kept, disabled, context.clock.now(), keeps_hold))
+        edit_ledger(context, target, RecordRemoval(kept, revocation, keeps_hold))
         warn_about_propagation(context, caller)
         if revoke:
-            context, _ = runtime.load_targets(context)
             removed = () if target.is_configured else (replace(target, files=removal.files),)
             warn_about_unaccounted_keys(runtime, context, caller, removed)
 

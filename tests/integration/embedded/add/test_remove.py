@@ -122,18 +122,70 @@ def test_revoke_disables_every_key_that_no_other_target_uses(user):
     assert working(user) == {user.hash(user.key), shared}
 
 
-def test_revoking_the_old_name_of_a_renamed_target_spares_the_keys_of_the_new_name(user):
+def rename_billing(user):
+    user.config.write_text(user.config.read_text().replace('name = "billing"', 'name = "invoices"'))
+
+
+def test_revoking_the_old_name_of_a_renamed_target_spares_the_served_key_and_the_hold(user):
     user.add(user.env, "--restart", "true")
     served = rotate(user, "billing")
-    user.config.write_text(user.config.read_text().replace('name = "billing"', 'name = "invoices"'))
+    user.run("hold", "billing", "--reason", "maintenance")
+    rename_billing(user)
 
     output = user.run("remove", "billing", "--revoke", "--yes")
 
     assert "put invoices into their `targets`" in output
-    assert "`rotator retire invoices`" in output
-    assert working(user) == {user.hash(user.key), served}
-    user.run("retire", "invoices")
     assert working(user) == {served}
+    assert "invoices: held" in user.run("status", "invoices")
+
+
+@pytest.mark.usefixtures("one_clock")
+def test_revoking_the_old_name_spares_the_keys_that_the_new_name_has_served(user):
+    user.add(user.env)
+    inherited = rotate(user, "billing")
+    rename_billing(user)
+    user.stand.times.shift += timedelta(hours=1)
+    user.run("rotate", "invoices")
+
+    user.run("remove", "billing", "--revoke", "--yes")
+
+    assert working(user) == {inherited, user.hash(user.served())}
+    assert f"{user.hash(user.key)}, quarantine" in user.run("status", "invoices")
+
+
+@pytest.mark.usefixtures("one_clock")
+def test_a_target_that_is_removed_directly_after_its_rename_keeps_its_keys(user):
+    user.add(user.env)
+    served = rotate(user, "billing")
+    user.stand.times.shift += timedelta(days=6)
+    user.account.spend(user.hash(user.key), 1.0)
+    rename_billing(user)
+
+    assert "still in use" in user.run("remove", "invoices", "--yes")
+
+    assert_quiet_for_weeks(user)
+    assert working(user) == {user.hash(user.key), served}
+
+
+def test_the_policy_that_add_wrote_goes_with_its_last_target(user):
+    user.add(user.env)
+    before = user.config.read_text()
+    add_shop(user)
+    user.add("--name", "shop", "--every", "7d")
+    assert "its policy shop" in user.run("remove", "shop", "--yes")
+    assert user.config.read_text() == before
+
+
+@pytest.mark.parametrize(
+    "other_user",
+    [GROUP, '[[target]]\nname = "b"\nsecret = "secret/b"\nfield = "KEY"\npolicy = "billing"\n'],
+    ids=["customers", "target"],
+)
+def test_a_policy_that_others_may_use_stays(user, other_user):
+    user.add(user.env, "--every", "7d")
+    user.config.write_text(user.config.read_text() + other_user)
+    user.run("remove", "billing", "--yes")
+    assert "[policy.billing]" in user.config.read_text()
 
 
 def test_a_hook_that_names_other_targets_too_only_loses_the_name(user):
@@ -328,6 +380,15 @@ def test_a_replaced_key_is_kept_if_the_push_of_its_successor_failed(user):
     assert user.hash(user.key) in working(user)
 
 
+@pytest.mark.usefixtures("one_clock")
+def test_a_replaced_key_retires_although_the_first_run_also_replaces_its_successor(user):
+    user.add("--name", "ci", "--push", "cat", "--replaces", user.hash(user.key))
+    user.stand.times.shift += timedelta(days=31)
+    user.account.spend(user.hash(user.served("ci")), 1.0)
+    assert "rotated" in user.wait()
+    assert user.hash(user.key) not in working(user)
+
+
 def test_a_restore_recreates_the_file_of_a_kept_key_but_not_of_a_revoked_key(user):
     user.add(user.env)
     add_shop(user)
@@ -343,14 +404,21 @@ def test_a_restore_recreates_the_file_of_a_kept_key_but_not_of_a_revoked_key(use
 
 
 @pytest.mark.usefixtures("one_clock", "instant_sleep")
-def test_an_add_whose_new_key_was_lost_raises_no_alarm_and_can_be_repeated(user):
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_an_add_whose_new_key_was_lost_raises_no_alarm_and_can_be_repeated(user, is_removed):
     add_shop(user)
+    before = working(user)
     command = ("--name", "ci", "--push", "cat", "--replaces", user.hash(user.key))
     user.stand.sandbox.faults.add(
         Fault(kind=FaultKind.TRUNCATE, method="POST", path="*/keys", count=None)
     )
     user.add(*command, code=1)
     user.stand.sandbox.faults.clear()
+    if is_removed:
+        user.wait(days=1)
+        assert working(user) > before
+        user.run("remove", "ci", "--yes")
+        assert working(user) == before
     assert_quiet_for_weeks(user)
     user.add(*command)
     assert user.stand.issued()[user.hash(user.served("ci"))]["limit"] == 50
