@@ -19,7 +19,6 @@ CONSTANTS = {
     "duration": "rotator.core.scheduling.durations.MAX_DURATION.days",
     "period of `keys --since`": "rotator.services.account.compliance.MAX_PERIOD.days",
     "`.env` file that `init` reads": "rotator.wiring.source_files._MAX_FILE_BYTES",
-    "period of `keys --since`": "rotator.services.account.compliance.MAX_PERIOD.days",
     "text of `--why`": "rotator.cli.common.options._MAX_REASON_CHARS",
     "input of `leaked`": "rotator.cli.commands.leaked.input_reader.MAX_INPUT_BYTES",
     "different keys in that input": "rotator.services.leak_response.candidates.MAX_KEYS",
