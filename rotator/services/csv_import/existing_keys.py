@@ -84,6 +84,7 @@ def verify_existing_keys(
         return ()
     context, targets = runtime.load_targets(runtime.context())
     owners = _find_all_owners(context, targets)
+    listed = {target.name for target in targets}
     account = fetch_keys_by_hash(context.issuer, caller.warn)
     finish_key = caller.start_task("Checking keys", len(values))
 
@@ -93,7 +94,8 @@ def verify_existing_keys(
         snapshot = observe_with_value(context, target).snapshot
         finish_key()
         value = values[customer]
-        if refusal := _find_refusal(snapshot, value.sha256(), account, owners):
+        is_listed = not listed.isdisjoint((target.name, *target.sibling_targets))
+        if refusal := _find_refusal(snapshot, value.sha256(), account, owners, is_listed=is_listed):
             return CsvProblem(customer_file.rows[customer].line, f"{customer}: {refusal}")
         key = account.get(value.sha256())
         return _build_existing_key(customer, snapshot, key, value) if key is not None else None
@@ -118,14 +120,21 @@ def _find_all_owners(context: Context, targets: Collection[Target]) -> KeyOwners
 
 
 def _find_refusal(
-    snapshot: Snapshot, key_hash: str, account: Mapping[str, IssuedKey], owners: KeyOwners
+    snapshot: Snapshot,
+    key_hash: str,
+    account: Mapping[str, IssuedKey],
+    owners: KeyOwners,
+    *,
+    is_listed: bool,
 ) -> str | None:
     """Return why the customer cannot take a key over, with the next step, or None."""
     target = snapshot.target
     observed = snapshot.observed_ledger
     if observed.error is not None:
         return observed.error.describe(observed.error_detail)
-    if has_adopted(snapshot, key_hash):
+    # Until the customer is listed, nothing manages a key that an interrupted import has adopted.
+    is_adopted = has_adopted(snapshot, key_hash)
+    if is_adopted and is_listed:
         return None
     if (key := account.get(key_hash)) is None:
         return f"the key was deleted, or is not an API key of this account. {_CLEAR_CELL_HINT}"
@@ -134,7 +143,7 @@ def _find_refusal(
         return f"the key belongs to another installation of rotator. {_CLEAR_CELL_HINT}"
     if owner.target not in (None, target.name, *target.sibling_targets):
         return f"the key belongs to the target {owner.target}. {_CLEAR_CELL_HINT}"
-    if has_other_key(snapshot, key_hash):
+    if not is_adopted and has_other_key(snapshot, key_hash):
         return (
             f"the customer already has another key at {target.secret.path}, which is never "
             f"overwritten. Clear the cell, and run `rotator keys disable {key_hash[:12]}` once the "

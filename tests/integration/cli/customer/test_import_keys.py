@@ -137,6 +137,17 @@ def test_an_import_that_failed_at_any_write_can_be_repeated(shop, path):
     assert all(key_of(shop, name)["hash"] == hash_of(key) for name, key in keys.items())
 
 
+def test_a_key_that_was_disabled_after_an_interruption_is_refused(shop):
+    key = make_key(shop)
+    rows = (f"acme,{key}", f"beta,{make_key(shop)}")
+    url = "/v1/secret/data/keys/beta"
+    shop.sandbox.faults.add(Fault(kind=FaultKind.HTML, method="POST", path=url, status=400))
+    import_rows(shop, *rows, code=1)
+    shop.sandbox.account.set_disabled(hash_of(key), disabled=True)
+    assert "input:2: acme: the key is disabled" in import_rows(shop, *rows, code=2)
+    assert "1 already managed" in import_rows(shop, f"acme,{key},,suspended")
+
+
 def test_a_repeated_import_does_not_bring_back_a_rotated_key(shop):
     row = f"acme,{make_key(shop)}"
     import_rows(shop, row)
