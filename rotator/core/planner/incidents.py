@@ -1,12 +1,14 @@
-"""Recognizes the plans that respond to an incident, after which applications may need a restart."""
+"""Recognizes the plans that are reported as incidents, because they can affect an application."""
 
 from __future__ import annotations
 
+from rotator.core.formatting import format_configured_limit
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import Finding, Plan, RotateKey, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.spending.exemptions import EndExemptions
 from rotator.core.target import AccessState
 
 _RESTART_ADVICE = "Restart any application that still uses that key."
@@ -43,6 +45,13 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
                 "key. Restart any application that started without a key."
             )
             return Finding(Reason.WITHDRAWN, detail)
+        case UpdateLedger(EndExemptions()):
+            detail = (
+                "The adopted key is no longer exempt from the customer's limit of "
+                f"{format_configured_limit(snapshot.target.key)}. If the customer needs more, "
+                "change the plan or the limit with `rotator customer set`."
+            )
+            return Finding(plan.reason, detail)
     return None
 
 

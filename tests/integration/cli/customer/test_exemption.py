@@ -43,6 +43,9 @@ def test_the_true_spending_is_shown_until_the_limit_applies_at_the_reset(stand, 
     stand.sandbox.account.spend(hash_of(key), 20)
     assert "40% $30" in run(stand, "customer", "list")
     assert "adopted key" not in run(stand, "check")
+    (incident,) = stand.document("status")["incidents"]
+    assert incident["subject"] == "customers/acme"
+    assert "no longer exempt from the customer's limit of $50/month" in incident["detail"]
 
 
 def test_a_new_limit_applies_immediately_only_if_it_is_above_the_spending(stand, key):
