@@ -119,6 +119,7 @@ MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
     "rotator.wiring.released_forms.AppRoleAuth": {"wrapping": "unwrapper"},
     "rotator.wiring.released_forms.Grant": {"known": "is_ttl_known"},
     "rotator.wiring.runtime.Runtime": {
+        "announce": "audit_start",
         "begun": "started_contexts",
         "gate": "rate_limiter",
         "groups": "customers",
@@ -127,6 +128,7 @@ MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
         "say_goodbye": "audit_stop",
         "wanted": "installation_config",
         "with_members": "load_targets",
+        "world": "context",
     },
 }
 """For each exported class, a map from the released to the current name of each renamed member."""

@@ -66,3 +66,9 @@ def test_renamed_parameters_and_members_keep_their_meaning(stand):
     assert vault.CertAuth(stamp=lambda: 2).stamp() == 2
     assert config.MaxDead(share=0.1).of(100) == 10
     assert wiring.limits_of(config.load(stand.write())).max_dead == 3
+
+
+def test_a_program_for_0_1_0_audits_its_start(stand):
+    with closing(wiring.connect(stand.config(), mode="run")) as services:
+        services.announce(services.world())
+    assert "process.start" in stand.audit.read_text()

@@ -57,7 +57,7 @@ KNOWN_BREAKS = {
             adapters.audit.FileAuditTrail adapters.audit.StreamAuditTrail adapters.vault.TokenFacts
             adapters.vault.VaultClient adapters.vault.VaultClient.call config.Config daemon.Daemon
             daemon.Passes daemon.run_once daemon.supervise web.AuditRecorder wiring.ManagementKey
-            wiring.Services wiring.Services.say_goodbye wiring.connect
+            wiring.Services wiring.Services.announce wiring.Services.say_goodbye wiring.connect
         """,
         "0.2.0": """
             config.Config daemon.Notifications daemon.Passes daemon.State daemon.supervise
@@ -75,13 +75,9 @@ KNOWN_BREAKS = {
             daemon.Daemon.reloads daemon.Daemon.reports daemon.Daemon.run daemon.Daemon.status
             daemon.Daemon.take_role daemon.Daemon.world daemon.Passes.foreign daemon.Signals.wake
             web.AuditRecorder.before web.AuditRecorder.on_resync web.AuditRecorder.refused
-            web.AuditRecorder.state web.AuditRecorder.written wiring.Services.announce
-            wiring.Services.reopen wiring.Services.world
+            web.AuditRecorder.state web.AuditRecorder.written wiring.Services.reopen
         """,
-        "0.2.0": """
-            daemon.Notifications.hear daemon.State.credit_ends_at web.AuditRecorder.listen
-            wiring.Services.announce
-        """,
+        "0.2.0": "daemon.Notifications.hear web.AuditRecorder.listen",
     },
 }
 """By reason, the entries that this version lacks, under the first release that had each entry.

@@ -140,6 +140,11 @@ class DaemonState:
         """Return whether the daemon is connected, has no Vault outage, and is not stopping."""
         return self.context is not None and self.outage is None and not self.stop.is_set()
 
+    @property
+    def credit_ends_at(self) -> datetime | None:
+        """When the account's credits run out at the current rate, or None if that is unknown."""
+        return self.credit.runs_out_at if self.credit is not None else None
+
     def find_customer_lists(self, group: str) -> tuple[CustomerList, ...]:
         """Return the customer lists of a group that have been read."""
         return tuple(
