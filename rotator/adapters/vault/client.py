@@ -152,6 +152,7 @@ class VaultClient:
         needs: str,
         changes: bool = False,
         absent: bool = False,
+        keeps_token: bool = False,
     ) -> VaultResponse:
         """Send a request with rotator's token, and return Vault's response.
 
@@ -164,6 +165,7 @@ class VaultClient:
             needs: the capability that the request needs, such as ``read on secret/data/x``.
             changes: whether the request is a write.
             absent: whether to return a 404 for a missing or deleted secret instead of raising.
+            keeps_token: whether to accept a 403 without trying a replacement token.
 
         Raises:
             UnauthorizedError: Vault rejects the token or the login.
@@ -183,7 +185,7 @@ class VaultClient:
             return response
 
         cached_token = self._token_manager.get_token()
-        for is_last_attempt in (False, True):
+        for is_last_attempt in (keeps_token, True):
             is_new = not cached_token.accepted.is_set() and not isinstance(self._login, TokenLogin)
             response = send(cached_token)
             if response is None and is_new and self._await_replication(operation, cached_token):
@@ -434,6 +436,8 @@ class VaultClient:
                 role, login.secret_id().reveal(), mount_point=login.mount
             ),
             needs=f"update on auth/{login.mount}/role/{role}/secret-id/lookup",
+            # Vault has just accepted the token, and each login can cost a use of the secret ID.
+            keeps_token=True,
         ).data
         expires_at = datetime.fromisoformat(str(data.get("expiration_time")))
         if expires_at.year == 1:  # Vault writes "never" as year 1

@@ -351,3 +351,19 @@ def test_a_non_orphan_token_is_reported_before_and_after_its_parent_is_revoked(
     assert ("-orphan" in stand.call("check", STAND_VAULT_TOKEN=token).stdout) is not orphan
     admin.auth.token.revoke_self()
     assert ("-orphan" in stand.call("status", STAND_VAULT_TOKEN=token).output) is not orphan
+
+
+def test_a_denied_lookup_of_the_secret_id_does_not_use_it_up(
+    role: Role, real_vault: VaultServer, prefix: str, receiver
+) -> None:
+    role.configure(real_vault, prefix, names=())
+    config = role.stand.path
+    config.write_text(f'{config.read_text()}\n[notify]\nto = [{{ env = "NOTIFY_URL" }}]\n')
+    policy = role.stand.call("vault-policy").stdout
+    role.admin.sys.create_or_update_policy(prefix, re.sub(r".*secret-id/lookup.*", "", policy))
+    approle = role.admin.auth.approle
+    approle.create_or_update_approle("rotator", secret_id_num_uses=5, mount_point=role.mount)
+    role.file.write_text(secret_id := role.secret_id())
+    assert role.stand.call("run", "--once", NOTIFY_URL=receiver.url).exit_code == 0
+    record = approle.read_secret_id("rotator", secret_id, mount_point=role.mount)
+    assert record["data"]["secret_id_num_uses"] == 4
