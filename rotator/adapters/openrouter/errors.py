@@ -35,8 +35,6 @@ _MAX_PROXY_RETRY_AFTER_SECONDS = 300.0
 
 _CHECK_BASE_URL_HINT = "check that openrouter.base_url points to OpenRouter, and check any proxy"
 
-_PERSONAL_ACCOUNT_MESSAGE = "creator_user_id is only valid for organization-owned keys"
-
 _DAILY_QUOTA_PATTERN = re.compile(r"(?i)\brpd\b|\bper[ _-]?day\b|\bdaily\b")
 _POSSIBLE_KEY_PATTERN = re.compile(r"[A-Za-z0-9_+/=-]{24,}", re.ASCII)
 """Any text that could be a key, whatever its format."""
@@ -184,7 +182,7 @@ def to_service_error(
             f"grant the management key this permission at {MANAGEMENT_KEYS_URL}, or use another key"
         )
     if is_known_no_op(result) and _is_definite_rejection(result):
-        kind = PersonalAccountError if _PERSONAL_ACCOUNT_MESSAGE in detail else RejectedError
+        kind = PersonalAccountError if PersonalAccountError.MESSAGE in detail else RejectedError
         return kind(SERVICE, operation, detail, advice, status=status)
     return TransientError(
         SERVICE,

@@ -23,8 +23,10 @@ from rotator.engine.selftest.throwaway import (
     KeyCreationRejectedError,
     ThrowawayKey,
 )
+from rotator.errors import PersonalAccountError
 
 MAX_CREATORS = 4
+_NO_CREATOR_NEEDED = "a personal account has no members, so rotator sends no creator"
 
 _ROUNDING_TEST_LIMITS = (0.009, 0.007)
 """Fractions of a cent, as a user may configure them. rotator computes only whole cents."""
@@ -322,7 +324,7 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
     """
     check, primary = SelftestCheck.KEY_CREATOR, run.require_primary()
     if run.management_key.get("organization_id", "missing") is None:
-        raise NotApplicableError("a personal account has no members, so rotator sends no creator")
+        raise NotApplicableError(_NO_CREATOR_NEEDED)
     if "creator_user_id" not in primary.stored:
         yield check.failed("keys have no creator_user_id field")
         return
@@ -336,6 +338,8 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
         try:
             key = run.keys.create(NewKeySpec("creator", MAX_LIMIT_DOLLARS, creator_user_id=creator))
         except KeyCreationRejectedError as error:
+            if PersonalAccountError.MESSAGE in error.response.summary:
+                raise NotApplicableError(_NO_CREATOR_NEEDED) from None
             problems.append(f"the creator of {source} got {error.response.summary}")
             continue
         if key.stored.get("creator_user_id") != creator:

@@ -544,3 +544,9 @@ def test_each_documented_command_passes(stand: Stand, monkeypatch, line: str) ->
     monkeypatch.setattr(os, "isatty", lambda number: True)
     result = without_configuration(stand, *words, given="y\n")
     assert result.exit_code == 0, result.output
+
+
+@pytest.mark.parametrize("organization_id", [None])
+def test_a_personal_account_of_unknown_type_needs_no_creator(stand: Stand) -> None:
+    stand.sandbox.account.deviations.organization_id_missing = True
+    assert "key_creator" in checks_with(selftest(stand), "skipped")
