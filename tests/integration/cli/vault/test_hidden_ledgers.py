@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.customers import GROUP, key_of, patch
 from tests.support.stand import Stand
 
@@ -46,6 +47,7 @@ def test_a_ledger_that_an_earlier_policy_hides_is_not_called_missing(stand: Stan
     emergency = stand.call("rotate", "billing-api", "--compromised")
     assert emergency.exit_code == 0
     assert f"{keys[1][:12]}: enabled and created for search" in emergency.stderr
+    assert "keys disable" not in emergency.stderr, "one of these keys is still served"
     assert all(map(stand.sandbox.account.works, keys))
 
 
@@ -80,3 +82,20 @@ def test_a_policy_without_the_rules_for_all_ledgers_stays_quiet(stand: Stand) ->
     checks = stand.document("check")["checks"]
     rights = [check["detail"] for check in checks if check["name"].startswith("Vault rights")]
     assert rights == ["all required capabilities on 6 paths"]
+
+
+def test_an_unreadable_customer_list_does_not_fail_a_finished_revocation(
+    stand, monkeypatch
+) -> None:
+    stand.write(["billing-api", "search"], more=GROUP)
+    patch(stand, acme={})
+    stand.call("run", "--once")
+    key = stand.served("search")
+    outage = Fault(kind=FaultKind.ERROR, path="*/rotator/groups/*", count=None)
+    monkeypatch.setattr(  # the last step before the search
+        "rotator.services.remove.workflow.warn_about_propagation",
+        lambda *_: stand.sandbox.faults.add(outage),
+    )
+    result = stand.call("remove", "search", "--revoke", "--yes")
+    assert not stand.sandbox.account.works(key), result.output
+    assert result.exit_code == 0, result.output
