@@ -58,6 +58,7 @@ from rotator.wiring.credentials import (
 )
 from rotator.wiring.mode import Mode, Needs, resolve_needs
 from rotator.wiring.released_arguments import accept_released_arguments
+from rotator.wiring.removed_limits import drop_removed_limit
 from rotator.wiring.stores import EmbeddedBackend, VaultBackend
 
 if TYPE_CHECKING:
@@ -300,7 +301,10 @@ class Runtime:
         )
         if Needs.ALL_TARGETS not in self.needs:
             context = replace(context, key_search=self.backend.key_search)
-        return replace(context, refresh_target=partial(self.customers.refresh_target, context))
+        return replace(context, refresh_target=partial(self._refresh_target, context))
+
+    def _refresh_target(self, context: Context, target: Target) -> Target:
+        return self.customers.refresh_target(context, drop_removed_limit(self.config, target))
 
     def _build_identity(self, installation: Installation) -> ProcessIdentity:
         """Return this process's identity. A recorded instance name takes precedence."""

@@ -22,6 +22,7 @@ from rotator.core.formatting import format_names
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.outcome import Outcome
 from rotator.core.planner.forecast import forecast_next_rotation
+from rotator.core.reasons import Reason
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.target import Target
@@ -311,6 +312,8 @@ def prepare_targets(
         context = runtime.context()
         runtime.audit_start(context)
         context, targets = runtime.load_targets(context, caller.warn)
+        # The file is written afterwards, so its settings are older than these.
+        context = replace(context, refresh_target=lambda target: target)
         for target in (target for target in targets if target.name in plans):
             plan = plans[target.name]
             operation = Operation.start(
@@ -343,6 +346,9 @@ def _create_first_key(operation: Operation, plan: TargetPlan) -> Outcome:
     is_configured = plan.origin is TargetOrigin.CONFIGURATION
     with nullcontext() if is_configured else forgetting_unreplaced_key(operation):
         outcome = create_first_key(operation)
+        if outcome.reason is Reason.MINT_UNKNOWN and not is_configured:
+            advice = f"To give up, run `rotator remove {plan.name}`, which disables such a key"
+            outcome = replace(outcome, detail=f"{outcome.detail.rstrip('.')}. {advice}")
         _require_success(outcome, "create the first key")
     return outcome
 

@@ -34,7 +34,8 @@ _HEADINGS = {
 }
 
 _DAEMON_RESTORES_LIMIT = (
-    "A daemon can set the limit again until it is reloaded, so repeat this command afterwards."
+    "A daemon with its own copy of the configuration can set the limit again: update that copy, "
+    "and then repeat this command."
 )
 
 
@@ -301,5 +302,3 @@ def _list_notes(result: AddResult) -> Iterator[str]:
         yield f"{subject} needs a restart, because it reads [openrouter] only when it starts."
     else:
         yield f"{subject} needs a reload: send it SIGHUP."
-    if any(target.unsets_limit for target in plan.targets):
-        yield _DAEMON_RESTORES_LIMIT

@@ -101,3 +101,11 @@ def test_with_vault_a_key_that_another_target_serves_keeps_its_limit(user, insta
 def test_the_other_key_settings_stay(written, left):
     edited = editor.remove_limit(f"[[target]]\n{written}\n", 0)
     assert tomllib.loads(edited) == {"target": [left]}
+
+
+def test_a_limit_that_add_has_yet_to_write_does_not_count_as_removed(user, instant_sleep):
+    user.add(".env")
+    target = '[[target]]\nname = "ci"\nsecret = "secret/ci"\nfield = "OPENROUTER_API_KEY"\n'
+    user.config.write_text(user.config.read_text() + target)
+    user.add("--name", "ci", "--push", "cat", "--limit", "5")
+    assert limits(user.stand) == {50, 5}

@@ -1,0 +1,41 @@
+"""Keeps a process with an outdated configuration from undoing `rotator add --limit none`.
+
+Other changes can wait for a reload. But a limit that is set again before the reload would stay
+forever, because a target without a configured limit passes its key's limit on to the next key.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import replace
+from functools import lru_cache
+from pathlib import Path
+
+from rotator.config import Config
+from rotator.config.load import MAX_CONFIG_BYTES, parse
+from rotator.core.target import Target
+from rotator.errors import ConfigurationError
+from rotator.regular_files import read_regular_file
+
+
+def drop_removed_limit(loaded: Config, target: Target) -> Target:
+    """Return a target without its limit if the file now has the target without one."""
+    if target.is_customer or target.key.limit is None:
+        return target
+    try:
+        content = read_regular_file(loaded.source, MAX_CONFIG_BYTES)
+    except OSError:
+        return target
+    is_edited = hashlib.sha256(content).hexdigest() != loaded.sha256
+    if is_edited and target.name in _list_unlimited_targets(content, loaded.source):
+        return replace(target, key=replace(target.key, limit=None, limit_reset=None))
+    return target
+
+
+@lru_cache(maxsize=1)
+def _list_unlimited_targets(content: bytes, source: Path) -> frozenset[str]:
+    try:
+        targets = parse(content, source).targets
+    except ConfigurationError:
+        return frozenset()
+    return frozenset(target.name for target in targets if target.key.limit is None)
