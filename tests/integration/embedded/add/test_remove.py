@@ -412,10 +412,10 @@ def test_an_add_whose_new_key_was_lost_raises_no_alarm_and_can_be_repeated(user,
     user.stand.sandbox.faults.add(
         Fault(kind=FaultKind.TRUNCATE, method="POST", path="*/keys", count=None)
     )
-    user.add(*command, code=1)
+    assert "`rotator remove ci`" in user.add(*command, code=1)
     user.stand.sandbox.faults.clear()
     if is_removed:
-        user.wait(days=1)
+        user.stand.times.shift += timedelta(hours=1)  # the claim expires
         assert working(user) > before
         user.run("remove", "ci", "--yes")
         assert working(user) == before
