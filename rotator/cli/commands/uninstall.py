@@ -15,7 +15,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
 from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
-from rotator.cli.output import echo, short_hash, warn
+from rotator.cli.output import echo, is_terminal, short_hash, warn
 from rotator.config import Config
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
@@ -71,7 +71,7 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
         return exit_codes.DONE
     callbacks = UninstallCallbacks(
         # The keys that remain are listed afterwards, with their whole hashes.
-        on_plan=partial(_print_plan, config, is_brief=True),
+        on_plan=partial(_print_plan, config, is_brief=is_terminal()),
         on_schedule_removed=lambda description: echo(f"removed the schedule ({description})"),
         on_old_keys_changed=lambda target, actions: echo(f"{target}: {actions}"),
         on_old_keys_remaining=partial(_print_remaining_keys, config),
@@ -125,7 +125,7 @@ def _print_plan(config: Config, plan: UninstallPlan | None, *, is_brief: bool = 
     schedules = describe_removable(config.source)
     if plan is None:
         echo(f"rotator has no data at {config.backend.state}")
-        _print_item("the schedule will be removed", schedules)
+        _print_item("the schedule to remove", schedules)
         _warn_about_schedules(config)
         return
     echo("This will be removed permanently:")
