@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from rotator.engine.storage.delivery_records import read_delivery_record
+from rotator.sandbox.openrouter import key_hash
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.wiring.mode import Mode
 from tests.compatibility.stages import Program
 
 
@@ -27,5 +31,7 @@ def test_the_previous_release_runs_after_a_removal_and_can_revoke_the_kept_keys(
 
     previous.do("run --once")
     assert embedded.works(key)
+    with open_runtime(embedded.config(), Mode.READ_STORE, Caller(warn=print)) as runtime:
+        assert key_hash(key) in read_delivery_record(runtime.ledgers, "shop").kept
     previous.do("remove shop --revoke --yes")
     assert not embedded.works(key)
