@@ -79,14 +79,13 @@ FAULTS = {
     "store database": (lambda rig: unusable(rig.stand.store / "rotator.db"), "rotator.db"),
     "audit file": (lambda rig: unusable(rig.stand.audit), "cannot write the audit trail"),
 }
-IN_EVERY_CI_RUN = {"openrouter refused", "openrouter 401", "vault policy read-only", "audit file"}
 
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(name, marks=pytest.mark.slow if name in IN_EVERY_CI_RUN else pytest.mark.full)
+        pytest.param(name, marks=pytest.mark.full if "hanging" in name else pytest.mark.slow)
         for name in FAULTS
     ],
 )
