@@ -96,8 +96,11 @@ def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(
     assert "rotator last ran" in stand.call("status").stdout
 
 
-def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(stand: Stand) -> None:
+def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Operators may not know that the daemon needs a reload to read the changed file."""
+    monkeypatch.setattr(Daemon, "_heartbeat", lambda _: None)  # the warning ends with the reload
     with running(stand) as daemon:
         eventually(lambda: LIVENESS_PATH in stand.sandbox.vault.secrets, "it gave its sign of life")
         text = stand.path.read_text()
@@ -110,7 +113,11 @@ def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(st
         eventually(lambda: "differ from this file" not in stand.call("plan").stdout, "it has told")
 
 
-def test_status_advises_a_restart_after_a_reload_that_needs_one(stand: Stand) -> None:
+def test_status_advises_a_restart_after_a_reload_that_needs_one(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Daemon, "_heartbeat", lambda _: None)
+
     def record() -> dict[str, Any]:
         return stand.sandbox.vault.read(LIVENESS_PATH)["data"]
 
