@@ -144,8 +144,8 @@ class VaultChecks:
         if token.expiry_error is not None:
             # Not a warning, because `check --strict` must keep passing with an earlier policy.
             detail += (
-                f"; the secret id's expiry was not checked: {token.expiry_error}; the lookup needs "
-                f'"update" on {secret_id_path}/lookup, which the policy from `rotator vault-policy` allows'
+                f"; the secret id's expiry was not checked: {token.expiry_error}; the policy from "
+                "`rotator vault-policy` allows the lookup"
             )
         if token.secret_id_ends is not None:
             remaining = token.secret_id_ends - self._runtime.clock.now()

@@ -251,7 +251,8 @@ def test_check_shows_the_expiry_of_the_secret_id_or_warns_that_it_is_unknown(
     unknown = check_token()
     assert (unknown["ok"], unknown["warning"]) == (True, False)
     assert "the secret id's expiry was not checked" in unknown["detail"]
-    assert f"auth/{role.mount}/role/rotator/secret-id/lookup" in unknown["detail"]
+    assert unknown["detail"].count(f"auth/{role.mount}/role/rotator/secret-id/lookup") == 1
+    assert "rotator vault-policy" in unknown["detail"]
 
 
 @pytest.mark.slow
