@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rotator.core.keys.leak_response import MANUAL_DELETE_ADVICE
+from rotator.core.keys.leak_response import CONSOLE_KEYS_URL, MANUAL_DELETE_ADVICE
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Deactivation
 from rotator.core.model.outcome import Outcome, ResultCode
@@ -18,6 +18,12 @@ from rotator.engine.operations.operation import Operation
 from rotator.engine.reconcile import ReconcileReport
 from rotator.errors import RejectedError, ServiceError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
+
+# Only the ledger says whose a key is if its name has no marker.
+_ADOPTED_KEY_WARNING = (
+    "A key that rotator did not create, such as an imported key, may still work: to stop it now, "
+    f"disable it at {CONSOLE_KEYS_URL}"
+)
 
 
 class _DisableByNameFallback:
@@ -82,7 +88,10 @@ def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = 
     if not listed:
         fallback_error = fallback.run_if_due(immediately=True)
         if not fallback.has_succeeded:
-            detail = "no customer list could be read, and no key with this name was found"
+            detail = (
+                "no customer list could be read, and no key with this name was found. Run the "
+                f"command again when the list can be read. {_ADOPTED_KEY_WARNING}"
+            )
             if fallback_error is not None:
                 detail = _keys_may_work_message(str(fallback_error))
             return Outcome(operation.name, ResultCode.FAILED, detail=detail)
@@ -131,7 +140,7 @@ def _suspend_through_ledger(
     if outcome.verdict is not ResultCode.FAILED:
         return outcome
     if fallback.has_succeeded:  # the process that causes the delay finishes the suspension
-        detail = f"its keys are disabled, and stay disabled: {outcome.detail}"
+        detail = f"its keys are disabled, and stay disabled: {outcome.detail.rstrip('.')}. {_ADOPTED_KEY_WARNING}"
         return replace(outcome, verdict=ResultCode.ATTENTION, detail=detail)
     return replace(outcome, detail=_keys_may_work_message(outcome.detail))
 
@@ -146,7 +155,7 @@ def _unrecorded_outcome(operation: Operation, cause: str, *, keys_disabled: bool
         result_code = ResultCode.ATTENTION
         detail = (
             f"its keys are disabled, but the suspension is not recorded, so it may get a new key: {cause}. "
-            "Fix that, then run the command again"
+            f"Fix that, then run the command again. {_ADOPTED_KEY_WARNING}"
         )
     return Outcome(operation.name, result_code, reason=Reason.UNAVAILABLE, detail=detail)
 

@@ -10,6 +10,7 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.customers import GROUP, key_of, patch
+from tests.support.existing_keys import import_rows, make_key, record_of, run
 from tests.support.stand import CALM, Stand
 
 GROUP_WITH_TWO_LISTS = GROUP.replace('"secret/customers"', '["secret/one", "secret/two"]')
@@ -125,6 +126,23 @@ def test_a_customer_suspended_while_vault_was_sealed_can_be_resumed(customers: S
         result = customers.call("customer", command, "acme")
         assert result.exit_code == 0, result.output
     assert keys_disabled(customers, "acme", "beta") == [False, False]
+
+
+@pytest.mark.parametrize(("is_rotated", "exit_code"), [(False, 1), (True, 3)])
+def test_a_suspension_without_vault_says_that_an_imported_key_still_works(
+    stand: Stand, is_rotated: bool, exit_code: int
+) -> None:
+    stand.write([], policy=CALM, more=GROUP)
+    key = make_key(stand)
+    import_rows(stand, f"acme,{key},")
+    run(stand, "run", "--once")
+    if is_rotated:
+        run(stand, "rotate", "acme")
+    stand.sandbox.vault.sealed = True
+    result = stand.call("customer", "suspend", "acme", "--timeout", "1s")
+    assert result.exit_code == exit_code, result.output
+    assert not record_of(stand, key)["disabled"]
+    assert "such as an imported key, may still work" in result.output
 
 
 def test_a_live_claim_of_another_process_does_not_keep_a_key_enabled(customers: Stand) -> None:
