@@ -33,8 +33,9 @@ vault = httpx.AsyncClient(
 rotator = httpx.AsyncClient(
     base_url=os.environ.get("ROTATOR_URL", "http://127.0.0.1:9464"),
     headers={"Authorization": f"Bearer {os.environ.get('ALLOWANCES_TOKEN')}"},
-    timeout=httpx.Timeout(5, connect=0.5),  # rotator waits up to 3 seconds for a change
+    timeout=0.5,
 )
+APPLY_TIMEOUT = 5  # rotator waits up to 3 seconds for the result of a change
 openrouter = httpx.AsyncClient(
     base_url=os.environ.get("OPENROUTER_URL", "https://openrouter.ai/api/v1"), timeout=60
 )
@@ -141,7 +142,10 @@ async def save(customer: Customer, plan: str, **settings: str) -> None:
         change["options"] = {"cas": current["current_version"]}
     customer.plan = plan
     customer.list_version = answer.json()["data"]["version"]
-    await read_status(customer)  # This makes rotator apply the write now.
+    # Make rotator apply the write now. If this request fails, rotator's next poll applies it.
+    with suppress(httpx.HTTPError):
+        url = f"/allowances/customers/{customer.id}?list_version={customer.list_version}"
+        await rotator.get(url, timeout=APPLY_TIMEOUT)
 
 
 async def read_key(customer: Customer) -> str:
@@ -163,8 +167,7 @@ async def read_status(customer: Customer) -> dict[str, Any]:
     the result has only `pending`.
     """
     with suppress(httpx.HTTPError):
-        query = {"list_version": customer.list_version}
-        answer = await rotator.get(f"/allowances/customers/{customer.id}", params=query)
+        answer = await rotator.get(f"/allowances/customers/{customer.id}")
         if answer.headers.get("Content-Type") != "application/json":  # even a 404 has JSON
             log.error("rotator responded with %d: %s", answer.status_code, answer.text)
             return {}
@@ -185,8 +188,7 @@ async def let_return(customer: Customer) -> None:
         if "pending" not in (status := await read_status(customer)):
             break
         await asyncio.sleep(1)
-    reason = (status.get("problem") or {}).get("reason")
-    if status.get("state") == "ended" and reason in ("ended", "being_disabled"):
+    if (status.get("problem") or {}).get("reason") == "ended":
         await save(customer, "free", state="active")
 
 

@@ -47,6 +47,8 @@ def shop(**environment: str) -> Iterator[tuple[ModuleType, str]]:
         for name, value in environment.items():
             patched.setenv(name, value)
         module = example("sign_up")
+        if "ROTATOR_URL" not in environment:  # Nothing will respond, so do not wait for long.
+            module.rotator.timeout = module.APPLY_TIMEOUT = 0.05
         server = uvicorn.Server(uvicorn.Config(module.app, log_config=None, lifespan="off"))
 
         async def serve() -> None:

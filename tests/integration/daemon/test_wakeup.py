@@ -183,6 +183,7 @@ def test_an_unauthenticated_malformed_or_satisfied_request_reads_nothing(backend
 
 def test_waiting_requests_share_one_read_and_block_no_other_request(stand, backend):
     backend.change("acme")
+    backend.daemon.customer_wakeup.job.join(60)  # The sign-up was also sought in the other list.
     version = backend.write({"acme": {"note": "changes no key"}})
     reads = backend.watch("/v1/secret/metadata/*customers")
     with ThreadPoolExecutor(6) as pool:
