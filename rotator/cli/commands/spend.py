@@ -94,7 +94,7 @@ def spend(
     \b
     Examples:
       rotator spend
-      rotator spend --by model              # the whole account, in the last 30 days
+      rotator spend --by model              # the account, in the last 30 days
       rotator spend acme --json             # one customer's usage
       rotator spend customers --over 80     # customers close to their limit
       rotator spend customers --last-week
