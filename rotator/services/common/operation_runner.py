@@ -28,7 +28,10 @@ from rotator.services.common.selection import (
     resolve_targets,
     validate_target_names,
 )
-from rotator.services.common.unaccounted_keys import warn_about_unaccounted_keys
+from rotator.services.common.unaccounted_keys import (
+    warn_about_other_keys_in_files,
+    warn_about_unaccounted_keys,
+)
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
@@ -103,6 +106,8 @@ def run_operations(
             outcomes = deliver_after_emergency(context, caller, results.outcomes)
             results = replace(results, outcomes=outcomes)
             warn_about_unaccounted_keys(runtime, context, caller)
+        elif mode is Mode.ROTATE:
+            warn_about_other_keys_in_files(runtime, context, caller, targets)
         if notify_daemons:
             _notify_daemons(context, caller, results.outcomes)
         return results

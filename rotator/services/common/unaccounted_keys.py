@@ -1,4 +1,4 @@
-"""Searches for unaccounted keys, for `status` and for every command that revokes keys."""
+"""Searches for unaccounted keys, for `status`, `rotate` and every command that revokes keys."""
 
 from __future__ import annotations
 
@@ -52,6 +52,19 @@ def warn_about_unaccounted_keys(
         caller.warn(line)
     if report.list_policy_lines():
         caller.warn("`rotator status` prints the lines that the Vault policy lacks")
+
+
+def warn_about_other_keys_in_files(
+    runtime: Runtime, context: Context, caller: Caller, targets: Iterable[Target]
+) -> None:
+    """Name the keys that an application may read from its file instead of the new key."""
+    if caller.should_stop():
+        return
+    with_files = [target for target in targets if target.files]
+    report = search_unaccounted_keys(runtime, context, with_files, None)
+    # Without the gaps, because the rotation itself reports an unreadable file or an outage.
+    for line in UnaccountedReport(report.groups).summarize():
+        caller.warn(line)
 
 
 def _list_and_search(

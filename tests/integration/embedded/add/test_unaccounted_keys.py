@@ -24,6 +24,7 @@ def append(user, key, prefix=""):
     [
         "status",
         "status billing",
+        "rotate billing",
         "leaked --yes",
         "rotate billing --compromised --yes",
         "remove billing --revoke --yes",
