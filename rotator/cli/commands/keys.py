@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import timedelta
 from math import inf
 from pathlib import Path
@@ -53,7 +54,7 @@ from rotator.core.formatting import (
 )
 from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limit_period_end
 from rotator.core.keys.owner import describe_owner
-from rotator.core.scheduling.durations import format_duration
+from rotator.core.scheduling.durations import format_duration, parse_duration
 from rotator.core.spending.limits import count_against_limit
 from rotator.services.account.compliance import MAX_PERIOD, check_compliance
 from rotator.services.account.keys import (
@@ -73,13 +74,13 @@ _MAX_ROWS_ON_TERMINAL = 40
 
 
 def _parse_period(value: str) -> timedelta:
-    period = parse_duration_option(value)
-    # Otherwise "12m", meant as twelve months, would pass after twelve minutes of records.
-    if not timedelta(days=1) <= period <= MAX_PERIOD:
-        raise click.BadParameter(
-            f"must be from 1d to {MAX_PERIOD.days}d, such as 365d for a year (m means minutes)"
-        )
-    return period
+    with suppress(ValueError):
+        # Otherwise "12m", meant as twelve months, would pass after twelve minutes of records.
+        if timedelta(days=1) <= (period := parse_duration(value)) <= MAX_PERIOD:
+            return period
+    raise click.BadParameter(
+        f"must be from 1d to {MAX_PERIOD.days}d, such as 365d for a year (m means minutes)"
+    )
 
 
 @click.group(invoke_without_command=True)
@@ -397,6 +398,10 @@ def _change_state(session: CliSession, request: KeyStateRequest, *, yes: bool = 
 
 
 def _parse_key_limit(value: str) -> Amount:
+    if value.startswith("--"):
+        raise click.UsageError(
+            "the amount follows the key, as in `rotator keys limit KEY 50/month`"
+        )
     amount = parse_amount(value)
     if MAX_LIMIT_USD < amount.dollars < inf:
         raise click.BadParameter(f"must be at most {MAX_LIMIT_USD} US dollars, or none")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, tzinfo
 
 import click
@@ -61,6 +62,13 @@ def parse_future_day(value: str, zone: tzinfo | None = None) -> datetime:
     return midnight
 
 
+def _parse_percentage(value: str) -> int:
+    with suppress(ValueError):
+        if 0 <= (percentage := int(value.removesuffix("%"))) <= 100:
+            return percentage
+    raise click.BadParameter("must be a whole percentage from 0 to 100, such as 80")
+
+
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print the result as CSV.")
 group_option = click.option(
@@ -68,7 +76,7 @@ group_option = click.option(
 )
 over_option = click.option(
     "--over",
-    type=click.IntRange(0, 100),
+    type=_parse_percentage,
     metavar="PERCENT",
     help="Show only those that have spent at least this percentage of their limit.",
 )

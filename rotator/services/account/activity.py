@@ -22,7 +22,7 @@ from rotator.engine.observation.ledgers import observe_ledger, parse_ledger_reco
 from rotator.errors import RejectedError
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import InvalidRequestError
-from rotator.services.common.selection import validate_target_names
+from rotator.services.common.selection import validate_spender_names
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
@@ -62,7 +62,7 @@ def _read_ledgers(runtime: Runtime, targets: Collection[str]) -> dict[str, Ledge
         if observed.ledger is not None:
             ledgers[name] = observed.ledger
     if not ledgers:
-        validate_target_names(runtime.config, targets)
+        validate_spender_names(runtime.config, targets)
         raise InvalidRequestError(
             f"cannot report {', '.join(targets)}: rotator has recorded no key under that name. "
             "`rotator spend` lists the names that have a key"

@@ -25,7 +25,7 @@ from rotator.engine.usage import collect_current_usage
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
 from rotator.services.common.connection import Caller, open_runtime
-from rotator.services.common.selection import config_entry_name, validate_target_names
+from rotator.services.common.selection import config_entry_name, validate_spender_names
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
@@ -172,7 +172,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
     rows = _merge_rows_by_name(replace(row, name=row_name(row.name)) for row in report.rows)
     reported = {row.name for row in rows} | {row_name(name) for name in report.missing}
     if unreported := requested - reported - {config_entry_name(name) for name in reported}:
-        validate_target_names(config, unreported - {group.name for group in config.groups})
+        validate_spender_names(config, unreported - {group.name for group in config.groups})
         caller.warn(f"spent nothing, or does not exist: {', '.join(sorted(unreported))}")
     return replace(report, rows=_arrange_rows(rows, request))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -52,8 +52,13 @@ class KeyFile:
     git_warning: str
 
 
-def read_key_files(paths: Iterable[Path], store: Path) -> tuple[KeyFile, ...]:
+def read_key_files(
+    paths: Iterable[Path], store: Path, target_names: Container[str] = ()
+) -> tuple[KeyFile, ...]:
     """Return the keys in each file. A file that is named twice, even through a link, counts once.
+
+    Args:
+        target_names: the configured targets, whose names an operator may pass instead of a file.
 
     Raises:
         AddRefusedError: a file cannot be used. The error names every such file.
@@ -66,6 +71,11 @@ def read_key_files(paths: Iterable[Path], store: Path) -> tuple[KeyFile, ...]:
                 files.append(_read_key_file(path, store))
             except ValueError as error:
                 problems.append(f"cannot add {path}: {error}")
+                if path.name in target_names and not os.path.isfile(path):  # noqa: PTH113 - never raises
+                    problems.append(
+                        f"to change the period or the limit of the target {path.name}, use "
+                        f"`--name {path.name}` instead of a file"
+                    )
     if problems:
         raise AddRefusedError(*problems)
     return tuple(files)
@@ -91,7 +101,7 @@ def _read_key_file(path: Path, store: Path) -> KeyFile:
     try:
         text = application_files.read_text(path)
     except OSError as error:
-        raise ValueError(_describe_read_error(error)) from None
+        raise ValueError(_describe_read_error(path, error)) from None
     if Path(os.path.realpath(path)).is_relative_to(os.path.realpath(store)):
         raise ValueError(
             "it is in rotator's store, whose files get each new key anyway: name the "
@@ -127,7 +137,7 @@ def _read_key_file(path: Path, store: Path) -> KeyFile:
     return KeyFile(str(path), matches, {key.sha256(): key for key in keys}, git_risk)
 
 
-def _describe_read_error(error: OSError) -> str:
+def _describe_read_error(path: Path, error: OSError) -> str:
     """Return why a file is unreadable, and the next step."""
     advice = "name the text file that has the application's key"
     if isinstance(error, FileNotFoundError | NotADirectoryError):
@@ -140,7 +150,8 @@ def _describe_read_error(error: OSError) -> str:
     if isinstance(error, UnsuitableFileError):
         return f"it {error.cause}: {error.advice or advice}"
     if isinstance(error, IsADirectoryError):
-        return f"it is a directory: {advice}"
+        example = f", such as {path / '.env'}" if os.path.lexists(path / ".env") else ""
+        return f"it is a directory: {advice}{example}"
     return f"{error.strerror or type(error).__name__}: {advice}"
 
 

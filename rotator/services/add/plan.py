@@ -149,7 +149,8 @@ def _plan_file_targets(given: PlanInput, warnings: list[str]) -> list[TargetPlan
             raise AddRefusedError(
                 f"cannot add the target {name}: the key already belongs to "
                 f"{format_names(list(assignments.by_target))}, and one key makes one target. Omit "
-                "--name, or give the application a key of its own first"
+                "--name, or give the application a key of its own first. To rename a target, see "
+                "`rotator docs changes`"
             )
         if name in inventory.store.targets:
             raise AddRefusedError(

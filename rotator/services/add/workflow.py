@@ -199,7 +199,8 @@ def _propose(
         require_same_base_url(request, config)
         if config.store is None:
             raise explain_manual_steps(request, config, environ)
-        files = read_key_files(request.files, config.store.path)
+        names = {target.name for target in config.targets}
+        files = read_key_files(request.files, config.store.path, names)
         opened = open_existing_setup(request.network.override(config), text, caller)
     keys = {key_hash: key for file in files for key_hash, key in file.keys.items()}
     with opened as (setup, issuer):

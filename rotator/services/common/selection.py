@@ -45,6 +45,20 @@ def validate_target_names(config: Config, names: Iterable[str]) -> None:
     resolve_targets(config, config.targets, outside_groups)
 
 
+def validate_spender_names(config: Config, names: Iterable[str]) -> None:
+    """Like `validate_target_names`, for `spend`, whose table also has names of unmanaged keys."""
+    try:
+        validate_target_names(config, names)
+    except InvalidRequestError as error:
+        if not config.openrouter.warn_unmanaged_keys:
+            raise
+        message = str(error)
+        raise InvalidRequestError(
+            f"{message}{'' if message.endswith('?') else '.'} For an unmanaged key, run "
+            "`rotator spend` without a name, or see https://openrouter.ai/activity"
+        ) from None
+
+
 def config_entry_name(target_name: str) -> str:
     """Return the name under which a target is configured: for a customer, the group's name."""
     return customer.group if (customer := parse_customer_ref(target_name)) else target_name

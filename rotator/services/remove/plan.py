@@ -32,7 +32,6 @@ from rotator.services.add.model import AddRefusedError
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.policy_lines import list_policy_lines, require_policy_lines
-from rotator.services.common.selection import resolve_targets
 from rotator.services.remove.config_edit import ConfigRemoval, remove_from_config
 from rotator.services.remove.files import (
     FileRemoval,
@@ -41,7 +40,7 @@ from rotator.services.remove.files import (
     remove_file,
 )
 from rotator.services.remove.keys import KeyDecision, KeyFate, decide_keys
-from rotator.services.remove.selection import select_files
+from rotator.services.remove.selection import reject_unknown_subject, select_files
 from rotator.wiring.mode import Mode
 
 
@@ -118,7 +117,7 @@ def plan_removal(loaded: Config, subject: str, caller: Caller, *, revoke: bool) 
         targets = [target for name in names if (target := _find_target(context, config, name))]
         if not targets:
             if not plan.changes_config:
-                resolve_targets(config, config.targets, names)  # raises, and suggests a name
+                reject_unknown_subject(config, subject)
             return plan
         for target in targets:
             require_policy_lines(runtime, target)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
+from typing import NoReturn
 
 from rotator.config import Config
 from rotator.config.parsers import parse_name
 from rotator.core.rules.known_files import format_remove_command
 from rotator.services.add.key_files import find_same_file
 from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.selection import validate_target_names
 
 _MAX_SUGGESTIONS = 5
 
@@ -32,10 +34,23 @@ def select_files(config: Config, subject: str, *, revoke: bool) -> dict[str, tup
     if selected and revoke:
         raise InvalidRequestError(_explain_revoke_refusal(config, subject, selected))
     if not selected and not _is_valid_name(subject):
-        raise InvalidRequestError(
-            f"cannot remove {subject}, because {_explain_unlisted(config, subject, path)}"
-        )
+        reject_unknown_subject(config, subject)
     return selected
+
+
+def reject_unknown_subject(config: Config, subject: str) -> NoReturn:
+    """Raise `InvalidRequestError`, and suggest the target or the file that was probably meant."""
+    path = _resolve(subject)
+    if _is_valid_name(subject) and not _list_files_inside(config, path):
+        validate_target_names(config, [subject])
+    raise InvalidRequestError(
+        f"cannot remove {subject}, because {_explain_unlisted(config, subject, path)}"
+    )
+
+
+def _list_files_inside(config: Config, directory: Path) -> list[str]:
+    listed = dict.fromkeys(file for target in config.targets for file in target.files)
+    return [file for file in listed if _resolve(file).is_relative_to(directory)]
 
 
 def _is_valid_name(subject: str) -> bool:
@@ -92,8 +107,7 @@ def _explain_unlisted(config: Config, subject: str, path: Path) -> str:
                 f"{cause}. The first key of {target.name} was imported from it: to preview the "
                 f"removal of that whole target, run `rotator remove {target.name}`"
             )
-    listed = dict.fromkeys(file for target in config.targets for file in target.files)
-    inside = [file for file in listed if _resolve(file).is_relative_to(path)]
+    inside = _list_files_inside(config, path)
     if 0 < len(inside) <= _MAX_SUGGESTIONS:
         return f"it is a directory: run {' or '.join(map(format_remove_command, inside))}"
     return f"{cause}: `rotator status` lists the targets, and `rotator status NAME` their files"

@@ -186,3 +186,8 @@ def test_unusable_records_prove_nothing_and_do_not_fail_a_run(stand) -> None:
 def test_a_request_that_would_prove_less_than_it_seems_is_refused(stand, words) -> None:
     assert stand.call(*RULE, *words.split()).exit_code == 2
     assert stand.call("keys", "--since", "1d").exit_code == 2
+
+
+def test_a_mistaken_period_says_how_to_write_a_year(stand) -> None:
+    for period in ("1y", "2026-01-01"):
+        assert "365d for a year" in stand.call(*RULE, period).stderr

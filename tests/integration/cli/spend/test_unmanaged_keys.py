@@ -65,3 +65,24 @@ def test_a_key_becomes_unmanaged_by_a_removal_but_not_by_an_unreadable_ledger(ac
 def test_a_small_amount_has_no_exponent_in_csv(account) -> None:
     for command in ("spend", "keys"):
         assert ",0.00001," in account.call(command, "--csv").stdout
+
+
+def test_a_percentage_may_have_its_sign(account) -> None:
+    monitor_unmanaged_keys(account)
+    assert list_names(account, "--over", "90%") == ["chat"]
+    for value in ("0.8", "101", "-1", "%"):
+        assert "from 0 to 100" in account.call("spend", "--over", value).stderr
+
+
+def test_a_mistaken_key_name_says_where_that_spending_is(account) -> None:
+    monitor_unmanaged_keys(account)
+    for by in ("target", "day"):
+        result = account.call("spend", "notebook", "--by", by)
+        assert result.exit_code == 2
+        assert "For an unmanaged key, run `rotator spend` without a name" in result.stderr
+
+
+def test_a_limit_that_is_given_as_an_option_gets_the_right_form(stand) -> None:
+    result = stand.call("keys", "limit", "notebook", "--limit", "50")
+    assert result.exit_code == 2
+    assert "`rotator keys limit KEY 50/month`" in result.stderr

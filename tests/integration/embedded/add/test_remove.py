@@ -464,3 +464,9 @@ def test_a_restore_names_a_kept_keys_file_that_stays_deleted(user):
     (user.store / "secret/shop.env").unlink()
     output = user.run("store", "restore", "backup.db", "--yes")
     assert "shop.env" in output.partition("Not recreated")[2]
+
+
+def test_a_mistaken_directory_name_gets_the_command_for_its_file(user):
+    worker = user.write("billing/worker/.env", user.env.read_text())
+    user.add(user.env, worker)
+    assert f"run `rotator remove {worker}`" in user.run("remove", "worker", "--yes", code=2)

@@ -138,3 +138,15 @@ def test_the_options_for_a_vault_secret_are_applied_or_refused(user):
     result = stand.call("add", path, "--name", "other", "--limit", "9", "--yes")
     assert (result.exit_code, stand.path.read_text()) == (2, before)
     assert "already belongs to shop" in " ".join(result.output.split())
+
+
+def test_a_mistaken_argument_gets_the_command_that_was_meant(user):
+    user.add(user.env)
+    before = user.config.read_text()
+    for arguments, advice in (
+        (["billing", "--limit", "50"], "use `--name billing` instead"),
+        ([str(user.env.parent)], f"such as {user.env}"),
+        ([".env", "--name", "invoices"], "To rename a target"),
+    ):
+        assert advice in user.run("add", *arguments, "--yes", code=2)
+    assert user.config.read_text() == before
