@@ -162,7 +162,7 @@ class Checker:
                 self._check_limit(application.target)
             if application.target.setup is not Setup.PUSHED:
                 self._check_file(application, status)
-            self._check_restarts(application)
+            self.check_restarts(application)
         self._check_old_keys(status)
 
     def _list_keys(self, target: Target) -> set[str]:
@@ -218,11 +218,11 @@ class Checker:
         is_named = any(finding["key"] == key_hash(key) for finding in findings)
         return is_named and now - self._waiting_since.setdefault(key, now) < SECOND_READING
 
-    def _check_restarts(self, application: Application) -> None:
+    def check_restarts(self, application: Application) -> None:
         """A working hook runs once for each key. A failing one is retried daily, or in an outage."""
         target = application.target
         now = self._machine.clock()
-        key = self._served.get(target.secret)
+        key = self._machine.list_served_keys().get(target.secret)
         previous = self._last_restarts.get(application, 0)
         self._last_restarts[application] = application.restarts
         allowance = self._allowances.get(application)

@@ -152,6 +152,9 @@ class Owner:
                 # Either rotator retries within the hour, or it must say what to do.
                 self._machine.clock.advance(timedelta(hours=1.1))
                 self._machine.rotator("run", "--once")
+                for other in self.applications:
+                    if other.target is not target:  # the run may have made its daily retry
+                        self._checker.check_restarts(other)
                 if self._is_failing(target):
                     self._follow(target, self._read_advice(target, "deliver"))
         self._allow_restarts(target)
