@@ -26,7 +26,8 @@ from string import punctuation
 from urllib.parse import quote, urlsplit
 
 from rotator import __version__
-from rotator.core.target import NOTIFY_HOOK, HookEvent, HookInfo
+from rotator.core.chat_text import escape_mention_markup, escape_mentions_and_links
+from rotator.core.target import NOTIFY_HOOK, HookEvent, HookInfo, parse_customer_ref
 from rotator.errors import CommandFailedError, ConfigurationError, TransientError
 from rotator.network.connector import TCP_NODELAY, connect
 from rotator.network.deadline import DeadlineResponse
@@ -239,8 +240,11 @@ class Hook:
         """
         if self.call == NOTIFY_HOOK and self.notify is not None:
             location = {"secret": facts["file"]} if "file" in facts else {}
+            # Customers may choose their own ids. The operator's names and paths stay copyable.
+            is_customer = parse_customer_ref(facts["target"]) is not None
+            escape = escape_mentions_and_links if is_customer else escape_mention_markup
             title, text = (
-                template.format_map({**facts, **location})
+                escape(template.format_map({**facts, **location}))
                 for template in _NOTIFICATION_TEMPLATES[self.on]
             )
             self.notify(f"rotator: {title}", text)

@@ -7,14 +7,14 @@ them.
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from heapq import nlargest
 from typing import NamedTuple
 
 from rotator.adapters.notify import Notifier
+from rotator.core.chat_text import escape_mentions_and_links
 from rotator.core.formatting import format_names, pluralize
-from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.core.model.alerts import (
     AlertSet,
     SentAlerts,
@@ -40,40 +40,6 @@ _MAX_MESSAGE_LINES = 20
 _MAX_UNMANAGED_KEY_LINES = 5
 _FAILURES_BEFORE_SHORT_MESSAGE = 3
 """Failed sends after which a destination that rejects the notification gets a short fallback."""
-
-_MENTION_OR_LINK_PATTERN = re.compile(r"@|(?<=\w)\.(?=[A-Za-z])|:(?=//)|\](?=\()")
-
-_PATH_PATTERN = r"(?<![^\s(])~?/[\w.@+/-]*\w(?: [\w.@+-]+/[\w.@+/-]*\w)*"
-"""An absolute path, in which a directory's name may have a space, as in "Application Support"."""
-
-_ESCAPE_PATTERN = re.compile(
-    rf"(?P<verbatim>`[^`]*`|{re.escape(MANAGEMENT_KEYS_URL)}(?=,? ))"
-    rf"|(?P<path>{_PATH_PATTERN})|{_MENTION_OR_LINK_PATTERN.pattern}"
-)
-
-_MENTION_MARKUP_PATTERN = re.compile(r"<(?=[!@#]|users/|at[ >])")
-"""The start of a mention in a chat's own markup, such as ``<!here>``, which backticks may not stop."""
-
-
-def _escape_mentions_and_links(text: str) -> str:
-    """Return the text with zero-width spaces that break up mentions and links in a customer id.
-
-    Text between backticks is unchanged, so that commands can still be copied. A file path must be
-    copyable too, but can contain a customer id, so the path is put between backticks instead.
-    """
-    # Untrusted text is quoted and can itself contain quotes, so only the outermost ones count.
-    quoted = range(text.find('"'), text.rfind('"'))
-
-    def escape(match: re.Match[str]) -> str:
-        if match["verbatim"]:
-            return match[0]
-        if match["path"] and match.start() not in quoted:
-            return f"`{match[0]}`" if _MENTION_OR_LINK_PATTERN.search(match[0]) else match[0]
-        if match["path"]:
-            return _MENTION_OR_LINK_PATTERN.sub("\\g<0>\u200b", match[0])
-        return f"{match[0]}\u200b"
-
-    return _MENTION_MARKUP_PATTERN.sub("<\u200b", _ESCAPE_PATTERN.sub(escape, text))
 
 
 class _Line(NamedTuple):
@@ -177,6 +143,14 @@ class AlertDispatcher:
                 context, sent_alerts, version + 1 if version is not None else None
             )
 
+    def list_subjects_sent_before(self, moment: datetime) -> list[str]:
+        """Return the subjects whose open alerts are older than `moment`, as of the last send."""
+        return [
+            subject
+            for subject, sent_times in self._cached_sent_alerts.items()
+            if all(sent_at < moment for sent_at in sent_times.values())
+        ]
+
     def _send(self, lines: list[_Line]) -> bool:
         """Send one notification, and return whether at least one destination accepted it.
 
@@ -188,7 +162,7 @@ class AlertDispatcher:
         texts = [line.text for line in lines[:_MAX_MESSAGE_LINES]]
         if omitted := sum(line.alert_count for line in lines[_MAX_MESSAGE_LINES:]):
             texts.append(f"... and {omitted} more: run `rotator status` to see all")
-        text = "\n".join(map(_escape_mentions_and_links, texts))
+        text = "\n".join(map(escape_mentions_and_links, texts))
         try:
             failed_destinations = self._notifier.send(
                 title,

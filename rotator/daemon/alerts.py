@@ -27,6 +27,7 @@ GLOBAL_SUBJECT_PREFIX = "*"
 """Prefix of the alert subjects that are not targets."""
 
 STORE_SUBJECT = f"{GLOBAL_SUBJECT_PREFIX}vault"
+HEALTH_SUBJECT = f"{GLOBAL_SUBJECT_PREFIX}health"
 
 
 def collect_target_alerts(
@@ -135,11 +136,11 @@ def build_management_key_alerts(
     return {f"{GLOBAL_SUBJECT_PREFIX}key": AlertSet(now, alerts, resolved_message=resolved_message)}
 
 
-def build_health_alerts(context: Context, health: Health, process: str) -> dict[str, AlertSet]:
+def build_health_alerts(context: Context, health: Health, subject: str) -> dict[str, AlertSet]:
     """Return the alert about a lasting failure, which only evidence of success resolves.
 
     Args:
-        process: identifies what has failed, so that a healthy process beside it resolves nothing.
+        subject: identifies what has failed, so that a healthy process beside it resolves nothing.
     """
     host = context.identity.host
     alerts = {}
@@ -151,11 +152,7 @@ def build_health_alerts(context: Context, health: Health, process: str) -> dict[
     elif not health.has_succeeded:
         return {}
     resolved_message = f"rotator on {host} works again"
-    return {
-        f"{GLOBAL_SUBJECT_PREFIX}health {process}": AlertSet(
-            context.clock.now(), alerts, resolved_message=resolved_message
-        )
-    }
+    return {subject: AlertSet(context.clock.now(), alerts, resolved_message=resolved_message)}
 
 
 def collect_incident_alerts(context: Context) -> dict[str, AlertSet]:

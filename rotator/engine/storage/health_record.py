@@ -12,6 +12,9 @@ from rotator.engine.context import Context
 from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
 
+_MAX_FAILING_CONFIGURATIONS = 100
+"""A configuration that is removed while it fails never deletes its entry."""
+
 _MAX_MANAGEMENT_KEYS = 10
 """More than one, because the processes that share a store can have different management keys."""
 
@@ -21,12 +24,12 @@ class _HealthRecord:
     """The stored record.
 
     Attributes:
-        failing_since: the Unix time of the first failed single run since the last successful one.
-            It is not kept by host, because each run of a CronJob has another host name.
+        failing_since: by configuration, the Unix time of the first failed single run since the
+            last successful one.
         management_keys: by a management key's expiry, when rotator started to use the key.
     """
 
-    failing_since: float | None = None
+    failing_since: Mapping[str, float] = field(default_factory=dict)
     management_keys: Mapping[datetime, datetime | None] = field(default_factory=dict)
 
 
@@ -35,12 +38,12 @@ def _decode(document: Mapping[str, Any] | None) -> _HealthRecord:
     if document is None:
         return _HealthRecord()
     try:
-        since = document["failing_since"]
+        since = {name: float(start) for name, start in document["failing_since"]}
         keys = {
             datetime.fromisoformat(expiry): datetime.fromisoformat(start) if start else None
             for expiry, start in document["management_keys"]
         }
-        return _HealthRecord(None if since is None else float(since), keys)
+        return _HealthRecord(since, keys)
     except (ValueError, TypeError, KeyError):
         return _HealthRecord()
 
@@ -50,24 +53,32 @@ def _encode(record: _HealthRecord) -> dict[str, Any]:
         [expiry.isoformat(), start.isoformat() if start else None]
         for expiry, start in record.management_keys.items()
     ]
-    return {"failing_since": record.failing_since, "management_keys": keys[-_MAX_MANAGEMENT_KEYS:]}
+    failures = [[name, start] for name, start in record.failing_since.items()]
+    return {
+        "failing_since": failures[-_MAX_FAILING_CONFIGURATIONS:],
+        "management_keys": keys[-_MAX_MANAGEMENT_KEYS:],
+    }
 
 
 _DOCUMENT = StoredDocument(spend_document_name("health"), "health", _decode, _encode)
 
 
-def record_run_health(context: Context, evidence: Evidence) -> Health:
-    """Assess a single run together with the earlier ones. Only a change of health is written.
+def record_run_health(context: Context, evidence: Evidence, configuration_id: str) -> Health:
+    """Assess a run together with its configuration's earlier runs. Only a change is written.
 
     Raises:
         ServiceError, AuditUnavailableError: the record could not be read or written.
     """
 
     def update(record: _HealthRecord, _: datetime) -> _HealthRecord | None:
-        since = assess_health(evidence, record.failing_since).failing_since
-        return None if since == record.failing_since else replace(record, failing_since=since)
+        failures = dict(record.failing_since)
+        since = assess_health(evidence, failures.pop(configuration_id, None)).failing_since
+        if since is not None:
+            failures[configuration_id] = since
+        return None if failures == record.failing_since else replace(record, failing_since=failures)
 
-    return assess_health(evidence, _DOCUMENT.update(context, update).failing_since)
+    record = _DOCUMENT.update(context, update)
+    return assess_health(evidence, record.failing_since.get(configuration_id))
 
 
 def record_management_key(context: Context, expires_at: datetime) -> datetime | None:

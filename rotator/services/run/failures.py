@@ -62,9 +62,8 @@ def report_audit_failure(
 def report_run_failure(runtime: Runtime, caller: Caller, error: Exception) -> None:
     """Send a notification if the store is unavailable or runs keep failing. A failure only warns."""
     if runtime.notifier is not None:
-        store_title = runtime.config.backend.kind.title
         with _warning_on_failure(caller):
-            notify_failed_run(runtime.notifier, runtime.context(asks=False), store_title, error)
+            notify_failed_run(runtime.notifier, runtime.context(asks=False), runtime.config, error)
 
 
 def report_configuration_error(config: Config, caller: Caller, error: ConfigurationError) -> None:

@@ -12,6 +12,7 @@ from rotator.core.model.health import Attempt, assess_health
 from rotator.core.planner.status import TargetStatus
 from rotator.daemon.expiry_alerts import collect_expiry_alerts
 from rotator.daemon.notifications import (
+    identify_configuration,
     notify_operator_action_required,
     notify_run_result,
 )
@@ -193,6 +194,7 @@ def _reconcile_and_notify(
             store_title=config.backend.kind.title,
             key_alerts=key_alerts,
             evidence=evidence,
+            configuration_id=identify_configuration(config),
         )
         evidence = replace(evidence, has_undelivered_alerts=not is_delivered)
     refresh_stored_documents(context, config.groups)

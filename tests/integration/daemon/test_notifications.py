@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from rotator.adapters.audit import FileAuditTrail
+from rotator.adapters.hooks import Hook
 from rotator.adapters.notify import Notifier
 from rotator.core.formatting import quote_untrusted
 from rotator.core.ledger.model import LimitWarning
@@ -16,7 +17,7 @@ from rotator.core.model.alerts import AlertSet, build_target_alerts
 from rotator.core.model.snapshot import ObservedLedger
 from rotator.core.reasons import Reason, Severity
 from rotator.core.spending.thresholds import get_current_warning
-from rotator.core.target import KeySettings
+from rotator.core.target import HookEvent, KeySettings
 from rotator.daemon.alert_dispatcher import AlertDispatcher
 from rotator.daemon.alerts import collect_audit_alerts, collect_target_alerts
 from rotator.daemon.notifications import NotificationLoop
@@ -282,6 +283,24 @@ def test_a_directory_name_cannot_mention_anyone_even_in_a_command(context, recei
     text = f"/srv/{mention}/.env has no key: run `rotator add '/srv/{mention}/.env'`"
     messages(Secret(receiver.url)).send_new_alerts(context, blocked_alerts("billing", text=text))
     assert mention not in receiver.messages[0]["message"]
+
+
+def test_a_hook_cannot_mention_anyone_and_keeps_the_path_copyable(context):
+    sent = []
+    hook = Hook(
+        HookEvent.PUBLISHED,
+        ("*",),
+        1,
+        "notify",
+        clock=context.clock,
+        notify=lambda *message: sent.extend(message),
+    )
+    hook.run({"target": "customers/a@everyone", "file": "/srv/<!here>/.env"})
+    assert "@everyone" not in sent[0]
+    assert "<!here>" not in sent[1]
+    hook.run({"target": "shop.eu", "secret": "secret/apps/shop.eu"})
+    assert sent[2] == "rotator: shop.eu has a new key"
+    assert "secret/apps/shop.eu" in sent[3]
 
 
 def test_an_unreadable_url_fails_only_its_own_destination(stand, receiver) -> None:

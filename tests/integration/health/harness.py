@@ -21,6 +21,7 @@ MODES = ("daemon", "runs")
 STEP = timedelta(minutes=15)
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
+_real_monotonic = SystemClock.monotonic
 
 
 class Relay(Loopback):
@@ -73,6 +74,7 @@ class Unattended(ExitStack):
         self._switch = self.enter_context(Receiver())
         self.openrouter = self.enter_context(Relay(self.sandbox.openrouter_url))
         self.vault = self.enter_context(Relay(self.sandbox.vault_url))
+        self._process = self.enter_context(ExitStack())
         self.key_file = self._write_secret("management-key", self.sandbox.management_key)
         self.token_file = self._write_secret("token", self.sandbox.vault_token)
         self.url_file = self._write_secret("notify-url", receiver.url)
@@ -89,12 +91,11 @@ class Unattended(ExitStack):
         text = text.replace('env = "STAND_VAULT_TOKEN"', f'file = "{self.token_file}"')
         stand.path.write_text(text)
 
-        monotonic = SystemClock.monotonic
         monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
         monkeypatch.setattr(
             SystemClock,
             "monotonic",
-            lambda clock: monotonic(clock) + stand.times.shift.total_seconds(),
+            lambda clock: _real_monotonic(clock) + stand.times.shift.total_seconds(),
         )
         monkeypatch.setattr(SystemClock, "sleep", lambda *_: None)
         monkeypatch.setattr("rotator.daemon.secret_watch.MAX_VAULT_REQUESTS_PER_SECOND", 10_000)
@@ -112,9 +113,10 @@ class Unattended(ExitStack):
         return path
 
     def start(self):
-        """Start rotator, and return whether it pings within the first step."""
+        """Start or restart rotator, and return whether it pings within the first step."""
         if self._mode == "daemon":
-            self._daemon = self.enter_context(running(self.stand))
+            self._process.close()
+            self._daemon = self._process.enter_context(running(self.stand))
             runtime = self.enter_context(closing(create_runtime(self.stand.config(), mode="run")))
             self._notifications = NotificationLoop(
                 self._daemon.state, runtime.notifier, STEP, lambda: runtime.context(asks=False)
