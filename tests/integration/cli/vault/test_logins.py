@@ -15,8 +15,12 @@ from typing import Any
 import hvac
 import pytest
 
+from rotator.adapters.notify import Notifier
+from rotator.daemon.notifications import NotificationLoop
+from rotator.secret import Secret
 from tests.deployment.guides import blocks
 from tests.integration.cli.leaked.harness import leaked, works
+from tests.integration.daemon.harness import running
 from tests.support.clock import shift_system_clock
 from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer, free_port
@@ -302,6 +306,27 @@ def test_runs_notify_once_in_the_last_quarter_of_a_secret_id_unless_its_lookup_i
     assert [count_notifications_after(days=1) for _ in range(2)] == [1, 1]
     command = f"`vault write -f auth/{role.mount}/role/rotator/secret-id`"
     assert command in receiver.messages[0]["message"]
+
+
+def test_the_daemon_notifies_once_of_an_expiring_secret_id_despite_a_restart(
+    role: Role, real_vault: VaultServer, prefix: str, receiver, monkeypatch
+) -> None:
+    role.configure(real_vault, prefix, names=())
+    config = role.stand.path
+    config.write_text(f'{config.read_text()}\n[notify]\nto = [{{ env = "NOTIFY_URL" }}]\n')
+    monkeypatch.setenv("NOTIFY_URL", receiver.url)
+    role.admin.auth.approle.create_or_update_approle(
+        "rotator", secret_id_ttl="32d", mount_point=role.mount
+    )
+    role.file.write_text(role.secret_id())
+    shift_system_clock(timedelta(days=25), monkeypatch.setattr)
+    notifier = Notifier(lambda: [Secret(receiver.url)])
+    for _ in range(2):
+        with running(role.stand) as daemon:
+            eventually(lambda: daemon.state.expiry_alerts, "the expiry was looked up")
+            NotificationLoop(daemon.state, notifier, timedelta(hours=1), pytest.fail).send()
+    (notification,) = receiver.messages
+    assert "Vault secret ID expires on" in notification["message"]
 
 
 def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
