@@ -137,9 +137,9 @@ def _print_named_targets(config: Config, report: StatusReport, *, show_all: bool
 
 def _print_unaccounted(report: UnaccountedReport, *, show_all: bool) -> None:
     """Print the keys that rotator does not manage, and what the Vault policy lacks for them."""
-    if report.groups or report.gaps:
+    if summary := list(report.summarize(show_all=show_all)):
         echo()
-    for line in report.summarize(show_all=show_all):
+    for line in summary:
         echo(line, indent=4)
     if lines := report.list_policy_lines(show_all=show_all):
         echo("Unless another configuration has these targets, add to rotator's Vault policy:")
@@ -167,7 +167,7 @@ def _unaccounted_to_json(report: UnaccountedReport) -> dict[str, Any]:
         }
         for group in report.groups
     ]
-    return {"unaccounted_keys": groups, "unaccounted_errors": list(report.gaps)}
+    return {"unaccounted_keys": groups, "unaccounted_errors": [*report.gaps, *report.denials]}
 
 
 def _print_incidents(report: StatusReport, *, show_all: bool) -> None:

@@ -82,13 +82,16 @@ class UnaccountedReport:
 
     Attributes:
         gaps: what could not be searched, and why.
+        denials: the denied listings that may hide a key. Unlike gaps, they can be permanent in a
+            healthy installation, so the summary has them only on request.
     """
 
     groups: tuple[UnaccountedKeys, ...] = ()
     gaps: tuple[str, ...] = ()
+    denials: tuple[str, ...] = ()
 
-    def summarize(self, *, show_all: bool = False) -> Iterator[str]:
-        """Yield the lines of the summary, which is empty if a complete search found nothing."""
+    def summarize(self, *, show_all: bool = False, show_denials: bool = False) -> Iterator[str]:
+        """Yield the lines of the summary, which is empty if there is nothing to report."""
         shown = self.groups if show_all else self.groups[:_MAX_GROUPS]
         if shown:
             yield "Unaccounted keys, which applications may be using:"
@@ -98,8 +101,9 @@ class UnaccountedReport:
             yield f"  {keys}: {group.describe()}"
         if hidden := sum(len(group.hashes) for group in self.groups[len(shown) :]):
             yield f"  and {hidden} more: see `rotator status --all`"
-        if self.gaps:
-            gaps = format_names(self.gaps, len(self.gaps) if show_all else 1)
+        causes = (*self.gaps, *self.denials) if show_all or show_denials else self.gaps
+        if causes:
+            gaps = format_names(causes, len(causes) if show_all else 1)
             yield f"The search for unaccounted keys is incomplete: {gaps}"
 
     def list_policy_lines(self, *, show_all: bool = False) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -152,26 +152,36 @@ def list_account_keys(
     return replace(account, workspace_errors=workspace_errors)
 
 
-def list_other_workspaces(context: Context, listed: Collection[str | None]) -> list[IssuedKey]:
-    """Fetch the keys of all workspaces except `listed`, as far as the management key may see them."""
+def list_other_workspaces(
+    context: Context,
+    listed: Collection[str | None],
+    on_denied: Callable[[str], None] = lambda _: None,
+) -> list[IssuedKey]:
+    """Fetch the keys of all workspaces except `listed`, as far as the management key may see them.
+
+    Args:
+        on_denied: receives the error message of each listing that was denied.
+    """
     keys: list[IssuedKey] = []
-    with _skipping_if_hidden():
+    with _skipping_if_hidden(on_denied):
         workspaces = context.issuer.list_workspaces()
         if len(workspaces) > 1:  # A single workspace is the default one.
             for workspace in sorted(workspaces.keys() - set(listed)):
-                with _skipping_if_hidden():
+                with _skipping_if_hidden(on_denied):
                     keys += context.issuer.list_keys(workspace)
     return keys
 
 
 @contextmanager
-def _skipping_if_hidden() -> Iterator[None]:
+def _skipping_if_hidden(on_denied: Callable[[str], None]) -> Iterator[None]:
     """Suppress the error for a workspace that does not exist or may not be listed."""
     try:
         yield
     except ServiceError as error:
         if not is_hidden(error):
             raise
+        if error.status == 403:
+            on_denied(error.summary)
 
 
 def is_hidden(error: ServiceError) -> bool:

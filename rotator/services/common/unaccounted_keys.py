@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 
@@ -26,14 +26,17 @@ def search_unaccounted_keys(
 ) -> UnaccountedReport:
     """Search the targets' files and, if there is a `listing`, all workspaces of the account."""
     gaps: tuple[str, ...] = ()
+    denials: list[str] = []
     if listing is not None:
         try:
-            listing = _add_other_workspaces(context, listing)
+            listing = _add_other_workspaces(context, listing, denials.append)
         except ServiceError as error:
             gaps = (error.summary,)
     find_lines = partial(find_missing_policy_lines, runtime)
     report = find_unaccounted_keys(context, targets, listing, find_lines)
-    return replace(report, gaps=(*gaps, *report.gaps))
+    return replace(
+        report, gaps=(*gaps, *report.gaps), denials=(*dict.fromkeys(denials), *report.denials)
+    )
 
 
 def warn_about_unaccounted_keys(
@@ -48,7 +51,7 @@ def warn_about_unaccounted_keys(
     if caller.should_stop():
         return
     report = _list_and_search(runtime, context, removed)
-    for line in report.summarize():
+    for line in report.summarize(show_denials=True):
         caller.warn(line)
     if report.list_policy_lines():
         caller.warn("`rotator status` prints the lines that the Vault policy lacks")
@@ -63,7 +66,7 @@ def warn_about_other_keys_in_files(
     with_files = [target for target in targets if target.files]
     report = search_unaccounted_keys(runtime, context, with_files, None)
     # Without the gaps, because the rotation itself reports an unreadable file or an outage.
-    for line in UnaccountedReport(report.groups).summarize():
+    for line in UnaccountedReport(report.groups).summarize(show_denials=True):
         caller.warn(line)
 
 
@@ -80,10 +83,12 @@ def _list_and_search(
     return search_unaccounted_keys(runtime, context, (*runtime.config.targets, *removed), listing)
 
 
-def _add_other_workspaces(context: Context, listing: AccountListing) -> AccountListing:
+def _add_other_workspaces(
+    context: Context, listing: AccountListing, on_denied: Callable[[str], None]
+) -> AccountListing:
     """Return the listing with all workspaces, because a removed target can be alone in its own."""
     listed = {*listing.workspaces, *(key.workspace_id for key in listing.keys.values())}
-    if not (others := list_other_workspaces(context, listed)):
+    if not (others := list_other_workspaces(context, listed, on_denied)):
         return listing
     keys = {**listing.keys, **{key.hash: key for key in others}}
     installation = context.identity.installation

@@ -91,6 +91,16 @@ def test_a_key_is_found_although_the_workspaces_may_not_be_listed(user):
     assert appended[:12] in user.run("rotate", "billing", "--compromised", "--yes")
 
 
+@pytest.mark.parametrize(("status", "is_denied"), [(403, True), (404, False)])
+def test_a_denied_listing_of_workspaces_is_reported_except_in_plain_status(user, status, is_denied):
+    user.add(user.env)
+    fault = Fault(kind=FaultKind.ERROR, status=status, path="*/workspaces", count=None)
+    user.stand.sandbox.faults.add(fault)
+    assert "is incomplete" not in user.run("status")
+    for command in ("status --all", "rotate billing --compromised --yes"):
+        assert ("is incomplete" in user.run(*command.split())) == is_denied
+
+
 def test_a_leak_that_cannot_be_stopped_still_gets_the_summary(user):
     user.add(user.env)
     appended = append(user, user.create_key("pasted"))
