@@ -7,16 +7,17 @@ Times given as floats are monotonic.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
-from rotator.core.target import Target
+from rotator.core.target import SecretRef, Target
 from rotator.engine.fleet.caches import (
     AccountTypeCache,
     AttachmentCache,
-    FormerNameCache,
     KeyLocationCache,
     PeerScan,
+    PerConfigurationCache,
     PlanCache,
     PolicyCache,
     UsageCache,
@@ -39,7 +40,12 @@ class Fleet:
     index: KeyIndex = field(default_factory=KeyIndex)
     peer_scan: PeerScan = field(default_factory=PeerScan)
     key_locations: KeyLocationCache = field(default_factory=KeyLocationCache)
-    former_names: FormerNameCache = field(default_factory=FormerNameCache)
+    former_names: PerConfigurationCache[Mapping[SecretRef, list[str]]] = field(
+        default_factory=PerConfigurationCache
+    )
+    vacated_ledgers: PerConfigurationCache[Mapping[str, Any]] = field(
+        default_factory=PerConfigurationCache
+    )
     dead_keys: DeadKeyTracker = field(default_factory=DeadKeyTracker)
     usage: UsageCache = field(default_factory=UsageCache)
     attachments: AttachmentCache = field(default_factory=AttachmentCache)
@@ -62,4 +68,5 @@ class Fleet:
         self.index.configure(targets, complete=complete)
         self.key_locations.clear()
         self.former_names.clear()
+        self.vacated_ledgers.clear()
         self.plans.clear()  # Otherwise the snapshots of removed targets would stay in memory.

@@ -14,7 +14,6 @@ from rotator.core.keys.guardrail_policies import PolicySummary, find_policy_type
 from rotator.core.model.actions import Plan
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.usage import UsageSnapshot
-from rotator.core.target import SecretRef
 from rotator.errors import RejectedError, UnauthorizedError
 
 ListingScope = tuple[AttachmentKind, str | None]
@@ -22,6 +21,7 @@ ListingScope = tuple[AttachmentKind, str | None]
 
 _Scope = TypeVar("_Scope")
 _Listing = TypeVar("_Listing")
+_Value = TypeVar("_Value")
 
 
 class SingleFlight:
@@ -345,28 +345,28 @@ class PlanCache:
             self._by_target.clear()
 
 
-class FormerNameCache:
-    """The names that have a ledger but are not configured, by their secret."""
+class PerConfigurationCache(Generic[_Value]):
+    """A value that is read once for each set of configured targets."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self.single_flight = SingleFlight().acquire
-        self._names: Mapping[SecretRef, list[str]] | None = None
+        self._value: _Value | None = None
         self._is_outdated = False
 
-    def get(self) -> Mapping[SecretRef, list[str]] | None:
-        """Return the names, or None if the caller must scan the ledgers and `store` the result."""
+    def get(self) -> _Value | None:
+        """Return the value, or None if the caller must read and `store` it."""
         with self._lock:
             if self._is_outdated:
-                self._names = None
+                self._value = None
                 self._is_outdated = False
-            return self._names
+            return self._value
 
-    def store(self, names: Mapping[SecretRef, list[str]]) -> None:
+    def store(self, value: _Value) -> None:
         with self._lock:
-            self._names = names
+            self._value = value
 
     def clear(self) -> None:
-        """Discard the names, including those of a scan that is in progress."""
+        """Discard the value, even if it is still being read."""
         with self._lock:
             self._is_outdated = True

@@ -123,8 +123,7 @@ def observe(
     started_at = context.clock.monotonic()
     record = context.ledgers.read(ledger_document_name(target.name))
     observed_ledger = parse_ledger_record(record, lenient=context.allow_newer_ledgers)
-    if not target.is_configured:
-        observed_ledger = apply_vacated(context, target.name, observed_ledger)
+    observed_ledger = apply_vacated(context, target.name, observed_ledger)
     ledger = observed_ledger.ledger
     try:
         metadata = context.secrets.metadata(target.secret.path)

@@ -18,6 +18,7 @@ from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.known_files import inspect_as_sources
 from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
 from rotator.engine.observation.peer_ledgers import select_possible_peers
+from rotator.engine.storage.vacated_ledgers import apply_vacated
 from rotator.errors import RejectedError, ServiceError, UnauthorizedError
 
 MAX_CUSTOMER_LEDGERS = 200
@@ -161,6 +162,7 @@ class _Search:
         ledger = None
         try:
             observed = observe_ledger(self._context.ledgers, name)
+            observed = apply_vacated(self._context, name, observed)
         except _DENIED as error:
             self._read_errors[name] = error.detail
         else:

@@ -39,22 +39,36 @@ def record_vacated(context: Context, name: str, version: int, edit: VacateLedger
 def apply_vacated(context: Context, name: str, observed: ObservedLedger) -> ObservedLedger:
     """Return a ledger as vacated if that is on record, or else unchanged.
 
-    This makes a request only for a name whose secret is configured under another name.
+    The record also applies after the target has returned to this name, or has been removed. It is
+    read once per configuration, and again for a name whose secret is configured under another name,
+    because that ledger can be vacated at any time.
 
     Raises:
         ServiceError: the record could not be read.
     """
     ledger = observed.ledger
     index = context.fleet.index
-    if ledger is None or ledger.served is None or index.find_target(name):
+    if ledger is None or ledger.served is None or parse_customer_ref(name) is not None:
         return observed
-    if parse_customer_ref(name) is not None or not index.find_target_by_secret(ledger.secret):
-        return observed
-    with suppress(RejectedError, KeyError, TypeError, ValueError):
-        entry = _DOCUMENT.read(context.ledgers)[name]
+    is_renamed = not index.find_target(name) and bool(index.find_target_by_secret(ledger.secret))
+    with suppress(KeyError, TypeError, ValueError):
+        entry = _read_entries(context, refresh=is_renamed)[name]
         edit = VacateLedger(datetime.fromisoformat(entry["inherited_at"]).astimezone(UTC))
         # Version numbers restart if a ledger is deleted and created again.
         if entry["version"] == observed.version and ledger.first_seen < edit.inherited_at:
             # Without a deletion time, the planner does not try to keep the ledger from expiring.
             return replace(observed, ledger=edit.apply(ledger), deletion_time=None)
     return observed
+
+
+def _read_entries(context: Context, *, refresh: bool) -> Mapping[str, Any]:
+    """Return the entries by name. There are none if the Vault policy does not cover the record."""
+    cache = context.fleet.vacated_ledgers
+    with cache.single_flight():
+        if (entries := cache.get()) is None or refresh:
+            try:
+                entries = _DOCUMENT.read(context.ledgers)
+            except RejectedError:
+                entries = {}
+            cache.store(entries)
+        return entries

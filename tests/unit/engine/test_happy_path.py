@@ -38,6 +38,7 @@ def test_a_key_is_replaced_when_due_and_its_predecessor_is_drained_and_deleted()
 def test_a_rotation_costs_no_more_calls_than_allowed() -> None:
     harness = EngineHarness()
     harness.run()
+    harness.run()  # makes the read that all targets of a configuration share
     harness.clock.advance(timedelta(hours=12))
     harness.faults.calls.clear()
     harness.run()

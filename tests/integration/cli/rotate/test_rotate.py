@@ -49,6 +49,7 @@ def test_rotate_makes_exactly_the_expected_vault_calls(stand: Stand) -> None:
         "GET /v1/sys/internal/ui/mounts/secret/rotator/installation",  # once per process
         "GET data/rotator/installation",  # also once per process
         f"GET data/{ledger}",
+        "GET data/rotator/spend/renamed",  # once per configuration
         f"GET metadata/{secret}",
         f"POST data/{ledger}",  # the claim
         f"GET data/{secret}",

@@ -256,7 +256,7 @@ def test_a_removed_target_with_a_missing_or_unreadable_ledger_blocks_no_other(pr
     if problem == "forgotten":
         harness.vault.forget("state/targets/one")
     else:
-        harness.faults.choose = nth("vault.read_ledger", 2, Kind.ERROR)
+        harness.faults.choose = nth("vault.read_ledger", 3, Kind.ERROR)
     reports = resync(harness.context, harness.targets).reports
     assert [target_report.target.name for target_report in reports] == ["app", "two"]
 
