@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from dataclasses import replace
 
 from rotator.core.formatting import format_names
@@ -56,7 +55,9 @@ def find_unaccounted_keys(
     except ServiceError as error:
         # In an outage, each further read would cost a timeout.
         search.gaps.append(error.summary)
-    return UnaccountedReport(tuple(groups), tuple(dict.fromkeys(search.gaps)))
+    return UnaccountedReport(
+        tuple(groups), tuple(dict.fromkeys(search.gaps)), tuple(search.denials)
+    )
 
 
 class _Search:
@@ -66,6 +67,7 @@ class _Search:
         self, context: Context, account: AccountListing | None, find_policy_lines: FindPolicyLines
     ) -> None:
         self.gaps: list[str] = []
+        self.denials: list[str] = []
         self._context = context
         self._index = context.fleet.index
         self._keys: dict[str, IssuedKey | None] = dict(account.keys) if account else {}
@@ -114,16 +116,20 @@ class _Search:
     def drop_owned_keys(self, candidates: Iterable[UnaccountedKeys]) -> Iterator[UnaccountedKeys]:
         """Yield the groups without the keys of configured targets, observed by now or not."""
         groups = list(candidates)
-        if not (hashes := self._select_unowned(key for group in groups for key in group.hashes)):
+        self._read_unobserved_owners(key for group in groups for key in group.hashes)
+        for group in groups:
+            if unowned := self._select_unowned(group.hashes):
+                yield replace(group, hashes=tuple(unowned))
+
+    def _read_unobserved_owners(self, candidates: Iterable[str]) -> None:
+        """Read the ledgers of the configured targets that may own keys which the index lacks."""
+        if not (hashes := self._select_unowned(candidates)):
             return
         since = self._context.clock.monotonic() - self._context.settings.resync.total_seconds()
         unobserved = self._index.targets_not_observed_since(since)
         standalone = [target for target in unobserved if not target.is_customer]
         for peer in select_possible_peers(self._context, standalone, key_hashes=hashes):
             self._read_own_ledger(peer)
-        for group in groups:
-            if unowned := self._select_unowned(group.hashes):
-                yield replace(group, hashes=tuple(unowned))
 
     def _list_possible_owners(self, account: AccountListing) -> list[str]:
         """Return the names of the ledgers that may have keys which the index lacks."""
@@ -140,13 +146,25 @@ class _Search:
             else:  # The summary of its group covers a configured customer.
                 unowned.difference_update(hashes)
         if unowned:  # An imported key has no marker, and a renamed target's key has a former name.
-            with suppress(*_DENIED):  # Policies up to 0.7.0 do not allow the listing.
+            try:
                 listed = match_ledger_names(self._context.ledgers, "*")
                 standalone.update(self._index.unconfigured_names(listed))
+            except _DENIED:  # Policies up to 0.7.0 do not allow the listing.
+                self._record_denied_listing(account.keys[key] for key in unowned)
         customers.sort()
         if skipped := customers[MAX_CUSTOMER_LEDGERS:]:
             self.gaps.append(f"the ledgers of {format_names(skipped)} were not read")
         return [*sorted(standalone), *customers[:MAX_CUSTOMER_LEDGERS]]
+
+    def _record_denied_listing(self, keys: Iterable[IssuedKey]) -> None:
+        """Record the denial if a working key has neither an owner nor a marker that names one."""
+        unmarked = self._select_working(key.hash for key in keys if parse_marker(key.name) is None)
+        self._read_unobserved_owners(unmarked)
+        if self._select_unowned(unmarked):
+            self.denials.append(
+                "the ledgers may not be listed, so a key that a removed target had imported would "
+                "be missed; the policy from `rotator vault-policy` allows the listing"
+            )
 
     def _read_own_ledger(self, target: Target) -> Ledger | None:
         """Like `_read_ledger`, but record a gap if it stays unknown which keys the target owns."""

@@ -84,6 +84,18 @@ def test_a_policy_without_the_rules_for_all_ledgers_stays_quiet(stand: Stand) ->
     assert rights == ["all required capabilities on 6 paths"]
 
 
+def test_a_denied_listing_of_ledgers_is_reported_if_it_can_hide_a_key(stand: Stand) -> None:
+    stand.environment["STAND_VAULT_TOKEN"] = stand.least_token(sees_others=False)
+    stand.call("run", "--once")
+    assert stand.document("status")["unaccounted_errors"] == []
+    stand.make_key("possibly imported by a removed target")
+    (gap,) = stand.document("status")["unaccounted_errors"]
+    assert "rotator vault-policy" in gap
+    emergency = stand.call("rotate", "billing-api", "--compromised")
+    assert emergency.exit_code == 0
+    assert gap in emergency.stderr
+
+
 def test_an_unreadable_customer_list_does_not_fail_a_finished_revocation(
     stand, monkeypatch
 ) -> None:
