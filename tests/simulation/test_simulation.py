@@ -113,12 +113,12 @@ FIRST_SEEDS = {
     "create retried after a lost response": 0,
     "grace period counted from key creation": 0,
     "intent audited after the call": 0,
-    "no read before a disable": 92,
+    "no read before a disable": 220,
     "no quarantine": 0,
     "no adoption of orphans": 0,
     "no verification of a new key": 96,
     "resumed without re-reading the settings": 20,
-    "known copies ignored": 32,
+    "known copies ignored": 80,
 }
 """Mutants that the simulator catches without a tailored scenario, each with a seed to try first.
 
