@@ -7,10 +7,13 @@ from datetime import timedelta
 from types import SimpleNamespace
 
 from rotator.daemon.notifications import NotificationLoop
+from tests.support.fakes.clock import FakeClock
 
 
 def test_notifications_continue_after_an_unexpected_exception(caplog):
-    state = SimpleNamespace(stop=threading.Event(), config=SimpleNamespace(instance="test"))
+    state = SimpleNamespace(
+        stop=threading.Event(), config=SimpleNamespace(instance="test"), clock=FakeClock()
+    )
     loop, calls = NotificationLoop(state, None, timedelta(), None), []
 
     def send():
