@@ -88,8 +88,8 @@ def spend(
     of that period. The figures in such a report are final. Amounts are in US dollars, and days
     start at midnight UTC.
 
-    --by day and --by model report the last 30 completed days: of the whole account, or with NAME,
-    of all keys of one target or customer.
+    `--by day` and `--by model` report the last 30 completed days: of the whole account, or with
+    NAME, of all keys of one target or customer.
 
     \b
     Examples:
