@@ -169,6 +169,13 @@ def fixed_date(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
         shift_system_clock(offset, monkeypatch.setattr)
 
 
+@pytest.fixture(autouse=True)
+def _fixed_date_first(request: pytest.FixtureRequest) -> None:
+    """Set the date before any other fixture of the test can run a command at the real time."""
+    if "fixed_date" in request.fixturenames:
+        request.getfixturevalue("fixed_date")
+
+
 @pytest.fixture
 def organization_id(request: pytest.FixtureRequest) -> str | None:
     """The organization of the stand's account. By default, the account is personal.
