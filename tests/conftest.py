@@ -6,6 +6,7 @@ import gc
 import logging
 import sys
 import uuid
+import zlib
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
@@ -66,6 +67,21 @@ def pytest_itemcollected(item):
     # An earlier release comes from the git history, which `make test` must not need.
     if "released" in item.fixturenames:
         item.add_marker(pytest.mark.slow)
+
+
+def pytest_collection_modifyitems(config, items):
+    """Mix the files of `make test`, in the same order for every run.
+
+    Files that mostly wait, such as the daemon's, are neighbors, and would leave the cores idle if
+    they ran together. The core's short files come last, so that the workers finish together.
+    """
+
+    def position(item):
+        file = item.nodeid.partition("::")[0]
+        return file.startswith("tests/unit/core/"), zlib.crc32(file.encode())
+
+    if config.option.markexpr.startswith("not slow"):
+        items.sort(key=position)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -68,6 +68,7 @@ def sign_up_as_documented(admin: hvac.Client, name: str) -> str:
     return name
 
 
+@pytest.mark.slow
 def test_a_customer_signs_up_and_has_a_key(
     stand: Stand, real_vault: VaultServer, vault_binary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

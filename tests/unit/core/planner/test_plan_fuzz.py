@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 
 from rotator.core.ledger.edits import CreateLedger
@@ -101,6 +102,7 @@ def check_ledger_edit_is_idempotent(snapshot: Snapshot) -> None:
         assert edit.apply(ledger) == ledger  # the edit is idempotent
 
 
+@pytest.mark.slow
 @settings(max_examples=1000 if FULL else 200, suppress_health_check=list(HealthCheck))
 @given(snapshots())
 def test_the_plan_of_any_snapshot_has_every_property(snapshot: Snapshot) -> None:
