@@ -35,7 +35,8 @@ This page lists every command with its options and examples. It is generated fro
 
 def render_cli_reference() -> str:
     """Return the text of cli.md."""
-    root = click.Context(cli, info_name="rotator")
+    # click caches each help option, so other settings would remove `-h` for the whole process.
+    root = click.Context(cli, info_name="rotator", **cli.context_settings)
     contexts = list(_iter_subcommands(root))
     shared = _find_shared_options(contexts)
     blocks = [INTRODUCTION, _render_overview(), "## Global options", *_render_command(root, [])]
