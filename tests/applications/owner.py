@@ -136,6 +136,9 @@ class Owner:
         match change:
             case "move":
                 self._follow(target, self._read_advice(target, "add"), application.env_file)
+            case "paste" if self._has_served_key(application):
+                # The pasted key has leaked, and a delivery has already replaced it.
+                self._checker.require_solved(target)
             case "paste":
                 if not self._machine.works(read_active_key(application.env_file)):
                     self._paste_key(application)
@@ -158,6 +161,10 @@ class Owner:
                 if self._is_failing(target):
                     self._follow(target, self._read_advice(target, "deliver"))
         self._allow_restarts(target)
+
+    def _has_served_key(self, application: Application) -> bool:
+        served = self._machine.list_served_keys()[application.target.secret]
+        return read_active_key(application.env_file) == application.loaded_key == served
 
     def _is_failing(self, target: Target) -> bool:
         rows = self._machine.status()[1]["targets"]
