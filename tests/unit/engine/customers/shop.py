@@ -13,6 +13,7 @@ from rotator.core.customers.settings import LimitIncrease
 from rotator.core.target import KeySettings, LimitReset, RotationPolicy
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry, CustomerValidationError
+from tests.support.fakes.audit import FakeAudit
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.sandbox import SandboxIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
@@ -67,6 +68,7 @@ class Shop:
             issuer=issuer,
             secrets=FakeSecrets(harness.vault, faults),
             ledgers=FakeLedgers(harness.vault, faults),
+            audit=FakeAudit(harness.trail, faults, self.year.daemon.context.identity.holder),
         )
 
     def plan(self, name: str) -> CustomerPlan:
