@@ -14,6 +14,7 @@ import pytest
 from rotator.config import load
 from rotator.core.customers.roster import decode_roster, encode_roster
 from rotator.core.customers.sync import sync_roster
+from rotator.core.keys.age_records import decode_age_records, encode_age_records
 from rotator.core.ledger.codec import decode_ledger, encode_ledger
 from rotator.core.ledger.model import Hold
 from rotator.core.model.alerts import decode_sent_alerts, encode_sent_alerts
@@ -97,6 +98,8 @@ def round_trip(file: str, document: Any) -> Any:
         case ["spend", "changed"]:
             index = _decode_index(document)
             return {"targets": {name: time.isoformat() for name, time in index.items()}}
+        case ["spend", name] if name.startswith("key-ages-"):
+            return encode_age_records(decode_age_records(document))
         case ["spend", _]:
             return PeriodUsage.from_json(document).to_json()
     return document
