@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.modules import product_modules
 
 SCRIPT = """\
@@ -42,6 +44,7 @@ print([name for name, value in global_state().items() if value != before[name]])
 """
 
 
+@pytest.mark.slow
 def test_importing_every_module_leaves_global_state_unchanged() -> None:
     result = subprocess.run(
         [sys.executable, "-c", SCRIPT, *product_modules()],

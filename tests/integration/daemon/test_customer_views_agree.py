@@ -150,6 +150,7 @@ def compare_states(stand, daemon, expected):
     assert (rejected["suspended"], rejected["ended"]) == (counts["suspended"], counts["ended"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5 if FULL else 1))
 def test_all_views_agree_on_each_customers_access(stand, seed):
     rng = random.Random(seed)

@@ -108,6 +108,7 @@ def served(scenario):
     return scenario
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.full), 6])
 def test_one_command_restores_a_store_that_was_lost_after_further_rotations(scenario, count):
     stand, names = scenario.stand, [f"app-{number}" for number in range(count)]

@@ -320,6 +320,7 @@ def test_five_thousand_customers_with_limits_take_three_writes() -> None:
     assert len(harness.vault.current("state/spend/keys")["parts"]) == 1
 
 
+@pytest.mark.slow
 def test_with_consuls_size_limit_a_long_report_is_split_into_parts() -> None:
     harness, written = EngineHarness(), list[str]()
     harness.vault.max_version_bytes, harness.vault.on_write = 384 * 1024, written.append

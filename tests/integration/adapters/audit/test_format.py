@@ -50,6 +50,7 @@ def test_timestamps_are_written_in_utc() -> None:
     assert expires == "2025-12-31T23:00:00.000000Z"
 
 
+@pytest.mark.slow
 @given(st.text(), st.text())
 def test_untrusted_text_cannot_inject_newlines_or_control_characters(
     detail: str, error: str

@@ -326,6 +326,7 @@ HEADERS = st.dictionaries(
 STATUSES = st.integers(200, 599) | st.sampled_from([200, 204, 307, 400, 403, 404, 429, 500, 503])
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=150)
 @given(status=STATUSES, headers=HEADERS, body=BODIES, everywhere=st.booleans())
 def test_any_response_produces_a_value_or_a_rotator_error(

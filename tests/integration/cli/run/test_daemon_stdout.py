@@ -51,6 +51,7 @@ def serves(stand: Stand) -> bool:
         return False
 
 
+@pytest.mark.slow
 def test_a_commands_events_are_in_the_log_of_its_daemon(stand: Stand) -> None:
     daemon = stand.start("run")
     eventually(lambda: serves(stand), "the first key")

@@ -68,6 +68,7 @@ def set_access_end(stand: Stand, day: datetime | None) -> None:
     stand.path.write_text(f"{stand.path.read_text()}{key}\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("again", ["at once", "after the quarantine"])
 @pytest.mark.usefixtures("fixed_date")
 def test_access_ends_on_the_configured_day(

@@ -212,6 +212,7 @@ DEVIATIONS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("switch", "value", "failing"), DEVIATIONS)
 @pytest.mark.organization
 def test_a_false_assumption_fails_its_check_and_no_other(stand: Stand, switch, value, failing):

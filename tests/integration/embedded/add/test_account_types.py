@@ -133,6 +133,7 @@ def test_a_personal_account_of_unknown_type_rotates_and_loses_nothing(user):
     user.run("status")
 
 
+@pytest.mark.slow
 @pytest.mark.organization
 @pytest.mark.parametrize(
     ("rejected", "report"),
@@ -216,6 +217,7 @@ def rotate_or_explain(user, route):
     assert user.account.works(application_key(user)["hash"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("organization_id", [None, ORGANIZATION_ID])
 @pytest.mark.parametrize(
     ("route", "kind", "status"),

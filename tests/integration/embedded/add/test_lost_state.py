@@ -150,6 +150,7 @@ class Installation:
         self.call("run", "--once", may_fail=has_revoked_key)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("instant_sleep")
 @pytest.mark.parametrize(
     ("loss", "command", "count", "workspace"),

@@ -93,6 +93,7 @@ def test_a_customer_may_be_called_hash() -> None:
     assert merged == {"hash": {"limit": 2, "new": 0}, "x": 1, "y": 2}
 
 
+@pytest.mark.slow
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(ledgers(), ledgers())
 def test_whatever_changes_is_read_back_from_the_document(before: Ledger, after: Ledger) -> None:

@@ -84,6 +84,7 @@ def test_the_state_is_the_most_severe_one_that_applies(seen: Snapshot, state: Ta
     assert target_status(seen).state is state
 
 
+@pytest.mark.slow
 @settings(max_examples=600 if FULL else 60, suppress_health_check=list(HealthCheck))
 @given(snapshots())
 def test_a_state_that_needs_attention_has_a_matching_finding(seen: Snapshot) -> None:

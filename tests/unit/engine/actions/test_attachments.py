@@ -403,6 +403,7 @@ def test_a_manual_change_overrides_the_configured_guardrail(by_hand: str, after:
     assert attachments_of(harness) == {replace(GUARDRAIL, id=after)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", list(Kind))
 def test_a_changed_guardrail_setting_is_applied_despite_a_fault_at_any_call(kind: Kind) -> None:
     harness = harness_with_guardrail(STRICT)

@@ -219,6 +219,7 @@ def test_a_rotation_request_for_a_suspended_target_reports_the_suspension() -> N
     assert not working_keys(harness)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("access", [AccessState.SUSPENDED, AccessState.ENDED])
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER, Kind.ERROR, Kind.VERY_LATE])
 def test_a_single_fault_at_any_call_leaves_no_working_key_and_the_way_back(

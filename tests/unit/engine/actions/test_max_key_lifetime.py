@@ -14,6 +14,7 @@ from tests.unit.engine.invariants import FIELD
 DAY = timedelta(days=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("days", "most"), [(90, 5), (10, 26), (1, 26)])
 def test_an_application_has_a_working_key_for_months_with_few_rotations(
     days: int, most: int

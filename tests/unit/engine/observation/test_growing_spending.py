@@ -65,6 +65,7 @@ class DrainScenario:
 RUNNERS = pytest.mark.parametrize("cron", [None, 6 * HOUR, DAY], ids=["daemon", "6h", "daily"])
 
 
+@pytest.mark.slow
 @RUNNERS
 @pytest.mark.parametrize("evidence", list(DrainEvidence))
 @pytest.mark.parametrize(

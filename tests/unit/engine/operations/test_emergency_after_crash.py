@@ -85,6 +85,7 @@ def assert_stopped(harness: EngineHarness, way: str, leaked: str | None = None) 
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("claim", ["alive", "expired"])
 def test_the_served_key_is_replaced_after_a_crash_at_any_call(claim: str, way: str) -> None:

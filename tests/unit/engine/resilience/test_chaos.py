@@ -171,6 +171,7 @@ class Chaos:
                 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_combination_of_faults_and_operator_actions_violates_an_invariant(seed: int) -> None:
     chaos = Chaos(seed)

@@ -25,6 +25,7 @@ def count_keys_after(harness: EngineHarness, hours: int) -> int:
     return harness.account.minted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behind", [2 * HOUR, -2 * HOUR], ids=["behind", "ahead"])
 @pytest.mark.parametrize(("policy", "keys"), [(EVERY, 4), (CRON, 6)], ids=["every", "cron"])
 def test_the_clock_of_openrouter_does_not_decide_how_often_keys_are_replaced(
