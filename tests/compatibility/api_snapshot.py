@@ -85,12 +85,11 @@ def commands(
 ) -> Iterator[tuple[str, list[str]]]:
     """Yield each command with its options, and with the values that each option accepts."""
     context = click.Context(command, parent, name, **command.context_settings)
-    yield (
-        name,
-        sorted(
-            {spelling for param in command.get_params(context) for spelling in spellings(param)}
-        ),
-    )
+    options = {spelling for param in command.params for spelling in spellings(param)}
+    # click caches the help option, which lacks `-h` if a test has run the command without its group.
+    if command.add_help_option:
+        options.update(command.get_help_option_names(context))
+    yield name, sorted(options)
     if isinstance(command, click.Group):
         aliases = COMMAND_ALIASES if command is cli else ()
         for subcommand_name in sorted([*command.list_commands(context), *aliases]):
