@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from rotator.core.formatting import capitalize_first, format_age
 from rotator.daemon.controller.state import DaemonState, Outage
-from rotator.errors import ServiceError, TransientError, UnauthorizedError
+from rotator.errors import OutcomeUnknownError, ServiceError, TransientError, UnauthorizedError
 
 _log = logging.getLogger(__name__)
 
@@ -39,10 +39,10 @@ class VaultOutageDetector:
         Runs in the thread whose call failed. The probe distinguishes an outage from a problem with
         one path. During an outage, the error is marked so that it is not logged again.
 
-        Only a transient error or a rejected login is handled. No probe is made during a known
-        outage.
+        Only a transient error, an unconfirmed write or a rejected login is handled. No probe is made
+        during a known outage.
         """
-        if not isinstance(error, TransientError | UnauthorizedError):
+        if not isinstance(error, TransientError | OutcomeUnknownError | UnauthorizedError):
             return
         with self._lock:
             if self._state.outage is None and (cause := self._probe_outage_cause()) is not None:

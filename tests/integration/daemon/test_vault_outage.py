@@ -14,6 +14,7 @@ from rotator.core.model.alerts import AlertSet, find_new_alerts, mark_alerts_sen
 from rotator.daemon import notifications
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import NotificationLoop
+from rotator.errors import OutcomeUnknownError
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
@@ -79,6 +80,28 @@ def test_a_vault_outage_and_its_recovery_are_each_notified_once(
     assert "until Vault is available again" in opening
     assert outage in opening
     assert over == "Vault is available again, and rotator has resumed work"
+
+
+def test_an_outage_that_begins_with_a_write_is_logged_once(stand: Stand) -> None:
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        stand.sandbox.vault.sealed = True
+        with pytest.raises(OutcomeUnknownError) as failure:
+            daemon.state.context.ledgers.write("writes", {}, 0)
+        assert failure.value.already_logged
+        assert "sealed" in daemon.state.outage.cause
+        stand.sandbox.vault.sealed = False
+
+
+def test_one_write_that_fails_is_no_outage_and_is_logged(stand: Stand) -> None:
+    fault = Fault(kind=FaultKind.ERROR, api="vault", path="*/writes", status=503, count=None)
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        stand.sandbox.faults.add(fault)
+        with pytest.raises(OutcomeUnknownError) as failure:
+            daemon.state.context.ledgers.write("writes", {}, 0)
+        assert not failure.value.already_logged
+        assert daemon.state.outage is None
 
 
 def test_recovery_of_a_flapping_vault_is_notified_once_it_is_stable(
