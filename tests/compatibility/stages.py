@@ -123,17 +123,23 @@ class Program:
         targets = json.loads(self.run("status", "--json", "--all").stdout)["targets"]
         return {
             target["name"]: target["retiring"][0]["stage"]
-            if target["state"] == "ok" or is_only_used_late(target)
+            if target["state"] == "ok" or has_only_timing_findings(target)
             else target["state"]
             for target in targets
             if target["name"] in STAGES
         }
 
 
-def is_only_used_late(target: dict[str, Any]) -> bool:
-    """Return whether a target needs attention only for a late use, which 0.5.0 did not report."""
+def has_only_timing_findings(target: dict[str, Any]) -> bool:
+    """Return whether a target needs attention only for what depends on the machine's speed.
+
+    An application may use an old key late, which 0.5.0 did not report. And a rollback does not wait
+    for a slow listing of the attachments, but leaves them to the next run.
+    """
+    allowed = {"not_switched", "unguarded"} if target["name"] == "rolled-back" else {"not_switched"}
     findings = target["findings"] if target["state"] == "attention" else ()
-    return {finding["reason"] for finding in findings if finding["attention"]} == {"not_switched"}
+    reasons = {finding["reason"] for finding in findings if finding["attention"]}
+    return bool(reasons) and reasons <= allowed
 
 
 def wait_for_all(

@@ -93,6 +93,7 @@ def hand_over(stand: Stand, before: Program, after: Program, *, from_release_1: 
     }
     assert left == served
     assert all(map(stand.sandbox.account.works, served))
+    assert not scenario.ledgers()["rolled-back"]["served"].get("unguarded")
     for program in (before, after):
         program.do(f"audit verify {stand.audit}")
 
