@@ -36,7 +36,7 @@ def serving(
     limits = patch.multiple(
         "rotator.web.server", MAX_CONNECTION_SECONDS=max_seconds, MAX_CONNECTIONS=max_connections
     )
-    with limits, run_server_thread(cast("WebApp", Echo()), listener):
+    with listener, limits, run_server_thread(cast("WebApp", Echo()), listener):
         yield address
 
 

@@ -30,6 +30,7 @@ from tests.integration.adapters.vault.raw_vault import (
 )
 from tests.support.loopback import Loopback, Reply, hang_up
 from tests.support.servers.vault_server import VaultServer
+from tests.support.stand import eventually
 
 POLICY = """
 path "secret/data/login/*" { capabilities = ["create", "update", "read"] }
@@ -278,8 +279,8 @@ def test_close_does_not_wait_for_an_unresponsive_vault(
     started = time.monotonic()
     client.close()
     ended.set()
-    assert tokens.count("revoke-self") == 1
     assert time.monotonic() - started < 30
+    eventually(lambda: tokens.count("revoke-self") == 1, "the revocation has arrived")
 
 
 def test_threads_that_wait_for_one_login_share_its_failure(

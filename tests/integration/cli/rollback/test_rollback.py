@@ -231,8 +231,9 @@ def test_rollback_fails_at_the_timeout_if_vault_stays_unavailable(
 @pytest.mark.usefixtures("instant_sleep")
 def test_rollback_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand) -> None:
     """The other process is killed right after it publishes a rollback, which is then promoted."""
-    stand.write(policy=BLOCKING, timeout="1s", claim_timeout="25s")
+    stand.write(policy=BLOCKING)
     old, new = rotated(stand)
+    stand.write(policy=BLOCKING, timeout="1s", claim_timeout="25s")
     fault = stand.sandbox.faults.add(PUBLISHED)
     dying = stand.start("rollback", "billing-api")
     eventually(lambda: stand.sandbox.faults.hits(fault), "the publish has arrived")
