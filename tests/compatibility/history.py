@@ -21,6 +21,7 @@ COMMITS = {
     5: "6237e46e",
     6: "3a975551",
     7: "129505c1",
+    8: "c372e6d4",
 }
 """The last commit of each release."""
 
