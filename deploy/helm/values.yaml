@@ -35,21 +35,40 @@ user: 10001
 # Additional fields of the pod spec, such as nodeSelector, tolerations, affinity or imagePullSecrets.
 pod: {}
 
+# The name or prefix of the chart's objects. By default, the name of the release.
+# This also renames the service account, to which Vault's role is bound, unless serviceAccount.name is set.
+fullnameOverride: ""
+
+# Additional labels of all objects and pods. They never enter a selector.
+commonLabels: {}
+
 # Additional labels and annotations of the pods. The labels that select the pods cannot be changed.
 podLabels: {}
 podAnnotations: {}
 
 # Additional environment variables, in the format of a container's `env`:
 #   extraEnv:
-#     - name: HTTPS_PROXY
-#       value: http://proxy.example.com:3128
+#     - name: SLACK_URL
+#       valueFrom:
+#         secretKeyRef: {name: slack, key: url}
 extraEnv: []
+
+# Additional volumes and their mounts, in the format of a pod's `volumes` and a container's `volumeMounts`:
+#   extraVolumes:
+#     - name: vault-ca
+#       configMap: {name: vault-ca}
+#   extraVolumeMounts:
+#     - {name: vault-ca, mountPath: /etc/vault-ca, readOnly: true}
+extraVolumes: []
+extraVolumeMounts: []
 
 serviceAccount:
   # Set this to false to use an existing service account.
   create: true
-  # By default, the name of the release. Vault's role must list it in bound_service_account_names.
+  # By default, fullnameOverride or the name of the release. Vault's role must list it in
+  # bound_service_account_names.
   name: ""
+  annotations: {}
 
 # For a parent chart, which can test `enabled` with `condition: rotator.enabled`, and passes `global`
 # to every dependency. This chart reads neither.

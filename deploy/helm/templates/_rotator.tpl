@@ -1,28 +1,43 @@
-{{- define "rotator.labels" -}}
+{{- define "rotator.fullname" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{- /* A Deployment's selector is immutable, so no value may change these labels. */}}
+{{- define "rotator.selectorLabels" -}}
 app.kubernetes.io/name: rotator
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
+{{- define "rotator.labels" -}}
+{{ include "rotator.strings" (merge (include "rotator.selectorLabels" . | fromYaml) (.Values.commonLabels | default dict)) }}
+{{- end }}
+
+{{- /* Labels and annotations are strings, but `--set` turns "true" into a boolean. */}}
+{{- define "rotator.strings" -}}
+{{- $strings := dict }}
+{{- range $name, $value := . }}
+{{- $_ := set $strings $name (toString $value) }}
+{{- end }}
+{{- toYaml $strings }}
+{{- end }}
+
 {{- /* Its name changes with its content: a changed configuration replaces the pods, and the old ones keep theirs. */}}
 {{- define "rotator.config" -}}
-{{ .Release.Name }}-{{ sha256sum .Values.config | trunc 10 }}
+{{ include "rotator.fullname" . }}-{{ sha256sum .Values.config | trunc 10 }}
 {{- end }}
 
 {{- /* `helm upgrade --reuse-values` omits the defaults of values that an earlier chart lacked. */}}
 {{- define "rotator.serviceAccount" -}}
-{{ (.Values.serviceAccount).name | default .Release.Name | quote }}
+{{ (.Values.serviceAccount).name | default (include "rotator.fullname" .) | quote }}
 {{- end }}
 
 {{- define "rotator.podMetadata" -}}
+{{- $podLabels := include "rotator.strings" .Values.podLabels | fromYaml -}}
 labels:
-  {{- range $name, $value := merge (include "rotator.labels" . | fromYaml) (.Values.podLabels | default dict) }}
-  {{ quote $name }}: {{ quote $value }}
-  {{- end }}
+  {{- include "rotator.strings" (merge (include "rotator.selectorLabels" . | fromYaml) $podLabels (.Values.commonLabels | default dict)) | nindent 2 }}
 {{- with .Values.podAnnotations }}
 annotations:
-  {{- range $name, $value := . }}
-  {{ quote $name }}: {{ quote $value }}
-  {{- end }}
+  {{- include "rotator.strings" . | nindent 2 }}
 {{- end }}
 {{- end }}
 
@@ -95,6 +110,9 @@ containers:
         mountPath: /run/secrets/rotator
         readOnly: true
       {{- end }}
+      {{- with .Values.extraVolumeMounts }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}
 volumes:
   - name: config
     configMap:
@@ -113,6 +131,9 @@ volumes:
     secret:
       secretName: {{ .Values.secret }}
       defaultMode: 0440
+  {{- end }}
+  {{- with .Values.extraVolumes }}
+  {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end }}
 

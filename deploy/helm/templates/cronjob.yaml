@@ -2,7 +2,7 @@
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "rotator.fullname" . }}
   labels:
     {{- include "rotator.labels" . | nindent 4 }}
 spec:

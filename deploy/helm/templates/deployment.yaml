@@ -2,14 +2,14 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "rotator.fullname" . }}
   labels:
     {{- include "rotator.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.replicas }}
   selector:
     matchLabels:
-      {{- include "rotator.labels" . | nindent 6 }}
+      {{- include "rotator.selectorLabels" . | nindent 6 }}
   template:
     metadata:
       {{- include "rotator.podMetadata" . | nindent 6 }}

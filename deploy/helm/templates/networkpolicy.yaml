@@ -2,13 +2,13 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "rotator.fullname" . }}
   labels:
     {{- include "rotator.labels" . | nindent 4 }}
 spec:
   podSelector:
     matchLabels:
-      {{- include "rotator.labels" . | nindent 6 }}
+      {{- include "rotator.selectorLabels" . | nindent 6 }}
   policyTypes: [Ingress, Egress]
   {{- with concat (.Values.networkPolicy.namespaces | default list) (.Values.backendNamespaces | default list) | uniq }}
   ingress:

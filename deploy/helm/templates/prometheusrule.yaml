@@ -2,12 +2,9 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "rotator.fullname" . }}
   labels:
-    {{- include "rotator.labels" . | nindent 4 }}
-    {{- with .Values.prometheusRule.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- merge (dict) (.Values.prometheusRule.labels | default dict) (include "rotator.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:
   {{- .Files.Get "rules.yaml" | replace "runbook_url: " (print "runbook_url: " .Values.prometheusRule.runbook) | nindent 2 }}
 {{- end }}

@@ -5,13 +5,13 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-allowances
+  name: {{ include "rotator.fullname" . }}-allowances
   # Without the name label, so that the ServiceMonitor does not scrape each pod twice.
   labels:
-    app.kubernetes.io/instance: {{ .Release.Name }}
+    {{- omit (include "rotator.labels" . | fromYaml) "app.kubernetes.io/name" | toYaml | nindent 4 }}
 spec:
   selector:
-    {{- include "rotator.labels" . | nindent 4 }}
+    {{- include "rotator.selectorLabels" . | nindent 4 }}
   ports:
     - name: http
       port: 9464

@@ -6,5 +6,9 @@ metadata:
   name: {{ include "rotator.serviceAccount" . }}
   labels:
     {{- include "rotator.labels" . | nindent 4 }}
+  {{- with (.Values.serviceAccount).annotations }}
+  annotations:
+    {{- include "rotator.strings" . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: false
 {{- end }}

@@ -2,13 +2,13 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "rotator.fullname" . }}
   labels:
     {{- include "rotator.labels" . | nindent 4 }}
 spec:
   clusterIP: None
   selector:
-    {{- include "rotator.labels" . | nindent 4 }}
+    {{- include "rotator.selectorLabels" . | nindent 4 }}
   ports:
     - name: http
       port: 9464
@@ -17,16 +17,13 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "rotator.fullname" . }}
   labels:
-    {{- include "rotator.labels" . | nindent 4 }}
-    {{- with .Values.serviceMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- merge (dict) (.Values.serviceMonitor.labels | default dict) (include "rotator.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:
   selector:
     matchLabels:
-      {{- include "rotator.labels" . | nindent 6 }}
+      {{- include "rotator.selectorLabels" . | nindent 6 }}
   endpoints:
     - port: http
       path: /metrics

@@ -299,6 +299,51 @@ def test_the_values_of_an_older_release_keep_the_user(helm: Helm) -> None:
     assert {security[field] for field in ("runAsUser", "runAsGroup", "fsGroup")} == {10001}
 
 
+ALL_OBJECTS = (*VARIANTS["operator"], *VARIANTS["backend"])
+
+
+def test_the_values_of_an_older_release_keep_the_objects_and_their_names(helm: Helm) -> None:
+    added = ("fullnameOverride", "commonLabels", "extraVolumes", "extraVolumeMounts")
+    documents = rendered(
+        helm, *ALL_OBJECTS, *(f"{name}=null" for name in (*added, "serviceAccount"))
+    )
+    assert documents == rendered(helm, *ALL_OBJECTS)
+    names = {item["metadata"]["name"] for item in documents if item["kind"] != "ConfigMap"}
+    assert names == {"rotator", "rotator-allowances"}
+
+
+@pytest.mark.parametrize("settings", [ALL_OBJECTS, VARIANTS["job"]])
+def test_a_name_and_common_labels_reach_every_object_but_no_selector(helm: Helm, settings) -> None:
+    labels = ("commonLabels.audited=true", r"commonLabels.app\.kubernetes\.io/name=shop")
+    documents = rendered(helm, *settings, *labels, "fullnameOverride=keys")
+    for before, after in zip(rendered(helm, *settings), documents, strict=True):
+        assert after["metadata"]["name"] == before["metadata"]["name"].replace("rotator", "keys")
+        assert after["metadata"]["labels"] == before["metadata"]["labels"] | {"audited": "true"}
+        for field in ("selector", "podSelector"):
+            assert after.get("spec", {}).get(field) == before.get("spec", {}).get(field)
+    pod = pod_template(documents)
+    account = only_manifest(documents, "ServiceAccount")["metadata"]
+    assert pod["metadata"]["labels"] == account["labels"]
+    assert pod["spec"]["serviceAccountName"] == "keys"
+
+
+def test_the_service_account_keeps_its_own_name_and_can_be_annotated(helm: Helm) -> None:
+    settings = ("serviceAccount.name=bound", "serviceAccount.annotations.audited=true")
+    documents = rendered(helm, *settings, "fullnameOverride=keys")
+    account = only_manifest(documents, "ServiceAccount")["metadata"]
+    assert (account["name"], account["annotations"]) == ("bound", {"audited": "true"})
+    assert pod_template(documents)["spec"]["serviceAccountName"] == "bound"
+
+
+def test_extra_volumes_are_mounted_beside_the_charts_own(helm: Helm) -> None:
+    volume = "extraVolumes[0].name=ca,extraVolumes[0].configMap.name=vault-ca"
+    mount = "extraVolumeMounts[0].name=ca,extraVolumeMounts[0].mountPath=/etc/ca"
+    expected = pod_template(rendered(helm))["spec"]
+    expected["volumes"].append({"name": "ca", "configMap": {"name": "vault-ca"}})
+    expected["containers"][0]["volumeMounts"].append({"name": "ca", "mountPath": "/etc/ca"})
+    assert pod_template(rendered(helm, volume, mount))["spec"] == expected
+
+
 def test_values_can_add_to_the_pod_spec(helm: Helm) -> None:
     spec = pod_template(rendered(helm, "pod.nodeSelector.disk=ssd"))["spec"]
     assert spec["nodeSelector"] == {"disk": "ssd"}
