@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import timedelta
+from datetime import date, timedelta
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -41,7 +41,6 @@ from rotator.cli.output import (
     short_hash,
     warn,
 )
-from rotator.config import Config
 from rotator.core.formatting import (
     format_age,
     format_exact_money,
@@ -56,7 +55,7 @@ from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limi
 from rotator.core.keys.owner import describe_owner
 from rotator.core.scheduling.durations import format_duration, parse_duration
 from rotator.core.spending.limits import count_against_limit
-from rotator.services.account.compliance import MAX_PERIOD, check_compliance
+from rotator.services.account.compliance import MAX_PERIOD, ComplianceCheck, check_compliance
 from rotator.services.account.keys import (
     KeyLimitRequest,
     KeyListEntry,
@@ -73,13 +72,24 @@ _DEFAULT_IDLE_THRESHOLD = timedelta(days=90)
 _MAX_ROWS_ON_TERMINAL = 40
 
 
-def _parse_period(value: str) -> timedelta:
+def _parse_day(value: str) -> date:
+    with suppress(ValueError):
+        # `fromisoformat` also accepts a week, which would stand for its Monday.
+        if str(day := date.fromisoformat(value)) == value:
+            return day
+    raise click.BadParameter("must be a valid date in the form YYYY-MM-DD, such as 2026-03-31")
+
+
+def _parse_since(value: str) -> date | timedelta:
+    with suppress(click.BadParameter):
+        return _parse_day(value)
     with suppress(ValueError):
         # Otherwise "12m", meant as twelve months, would pass after twelve minutes of records.
         if timedelta(days=1) <= (period := parse_duration(value)) <= MAX_PERIOD:
             return period
     raise click.BadParameter(
-        f"must be from 1d to {MAX_PERIOD.days}d, such as 365d for a year (m means minutes)"
+        f"must be a date such as 2026-01-31, or a length from 1d to {MAX_PERIOD.days}d, "
+        "such as 365d for a year (m means minutes)"
     )
 
 
@@ -98,10 +108,18 @@ def _parse_period(value: str) -> timedelta:
 )
 @click.option(
     "--since",
-    type=_parse_period,
-    metavar="DURATION",
-    help="With --older-than, check rotator's daily records of this past period, such as 365d.",
+    type=_parse_since,
+    metavar="DATE|DURATION",
+    help="With --older-than, check rotator's daily records of a past period. Give its first UTC "
+    "day, such as 2026-01-01, or its length, such as 365d.",
 )
+@click.option(
+    "--until",
+    type=_parse_day,
+    metavar="DATE",
+    help="The last UTC day of that period. By default, the period ends now.",
+)
+@click.option("--daily", is_flag=True, help="List that period's records instead of its breaches.")
 @click.option(
     "--unlimited", is_flag=True, help="Show only working keys that have no spending limit."
 )
@@ -119,7 +137,9 @@ def keys(
     *,
     idle: timedelta | None,
     older_than: timedelta | None,
-    since: timedelta | None,
+    since: date | timedelta | None,
+    until: date | None,
+    daily: bool,
     unlimited: bool,
     key_file: Path | None,
     base_url: str,
@@ -155,6 +175,8 @@ def keys(
         return exit_codes.DONE
     if as_csv and as_json:
         raise click.UsageError("use --csv or --json, not both")
+    if since is None and (until is not None or daily):
+        raise click.UsageError("use --until and --daily with --older-than and --since")
     may_skip = older_than is None  # a skipped workspace would make the exit code false evidence
     is_configured = key_file is None and should_use_configuration(session)
     if since is not None:
@@ -168,7 +190,10 @@ def keys(
                 "--key-file. To start recording, run `rotator init --monitor` and `rotator run`"
             )
         config = network.override(session.load_config(lenient=True))
-        return _report_period(config, older_than, since, as_csv=as_csv, as_json=as_json)
+        check = check_compliance(
+            config, terminal_caller(), max_age=older_than, since=since, until=until
+        )
+        return _report_period(check, daily=daily, as_csv=as_csv, as_json=as_json)
     if is_configured:
         config = network.override(session.load_config(lenient=True))
         entries = list_keys(config, terminal_caller(), may_skip=may_skip)
@@ -197,18 +222,18 @@ def keys(
     return exit_codes.ATTENTION if matching else exit_codes.DONE
 
 
-def _report_period(
-    config: Config, max_age: timedelta, period: timedelta, *, as_csv: bool, as_json: bool
-) -> int:
-    """Print the keys that were older than `max_age` during a period, and return the exit code."""
-    entries, report = check_compliance(config, terminal_caller(), max_age=max_age, period=period)
+def _report_period(check: ComplianceCheck, *, daily: bool, as_csv: bool, as_json: bool) -> int:
+    """Print the report of a period, and return the exit code."""
+    report = check.report
     if as_json:
-        older = [_entry_fields(entry) for entry in entries if entry.works_beyond(max_age)]
-        print_json({"keys": older, "compliance": compliance_to_json(report)})
+        older = [
+            _entry_fields(entry) for entry in check.entries if entry.works_beyond(report.max_age)
+        ]
+        print_json({"keys": older, "compliance": compliance_to_json(check, daily=daily)})
     elif as_csv:
-        print_compliance_csv(report)
+        print_compliance_csv(check, daily=daily)
     else:
-        print_compliance(report)
+        print_compliance(check, daily=daily)
     return exit_codes.DONE if report.is_compliant else exit_codes.ATTENTION
 
 

@@ -27,6 +27,9 @@ class RecordedKey:
     created_at: datetime | None
     owner: KeyOwner
 
+    def age_at(self, at: datetime) -> timedelta | None:
+        return None if self.created_at is None else at - self.created_at
+
     def exceeds(self, max_age: timedelta, at: datetime) -> bool:
         """Return whether the key is older than `max_age` at that time, or of unknown age."""
         return self.created_at is None or at - self.created_at > max_age

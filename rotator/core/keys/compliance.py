@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from itertools import pairwise
 
-from rotator.core.keys.age_records import AgeRecord, RecordedKey
+from rotator.core.keys.age_records import MAX_RECORDED_KEYS, AgeRecord, RecordedKey
 
 _DAY = timedelta(days=1)
 
@@ -23,7 +23,7 @@ class Breach:
     @property
     def greatest_age(self) -> timedelta | None:
         """The key's age when it was last seen working, or None if that is unknown."""
-        return None if self.key.created_at is None else self.last_seen_at - self.key.created_at
+        return self.key.age_at(self.last_seen_at)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +34,8 @@ class ComplianceReport:
         is_lower_bound: whether a record was full of breaches, so that there may be more.
         open_days: the first and last UTC day of each span in which a breach may be unrecorded.
         first_record_at: the time of the first stored record that bears on the period, or None.
+        records: the stored records of the period, in order.
+        greatest_age: the greatest age of a working key, or None if no key or an unknown age is recorded.
     """
 
     max_age: timedelta
@@ -43,6 +45,8 @@ class ComplianceReport:
     is_lower_bound: bool
     open_days: tuple[tuple[date, date], ...]
     first_record_at: datetime | None
+    records: tuple[AgeRecord, ...]
+    greatest_age: timedelta | None
 
     @property
     def is_compliant(self) -> bool:
@@ -51,24 +55,54 @@ class ComplianceReport:
 
 
 def assess_compliance(
-    stored: Iterable[AgeRecord], current: AgeRecord, max_age: timedelta, start: datetime
+    stored: Iterable[AgeRecord],
+    current: AgeRecord,
+    max_age: timedelta,
+    start: datetime,
+    end: datetime,
 ) -> ComplianceReport:
-    """Return the report of the period from `start` to the `current` listing."""
+    """Return the report of a period, which ends with the `current` listing or before it."""
     past = sorted(
         (record for record in stored if record.at <= current.at), key=lambda record: record.at
     )
-    inside = [*(record for record in past if record.at >= start), current]
+    inside = [record for record in past if start <= record.at <= end]
     # The last record before the period may cover its first days.
-    records = [record for record in past if record.at < start][-1:] + inside
+    known = [record for record in past if record.at < start][-1:] + inside
+    following = next((record for record in past if record.at > end), current)
+    closing = current if end == current.at else _infer_record(known, following, end)
+    assessed = [*inside, closing]
+    open_spans = list(_find_open_spans([*known, closing], max_age, start))
+    # An old key that only the following record has may have been enabled within the period.
+    if known and _has_breach(following, max_age, end) and not _has_breach(closing, max_age, end):
+        open_spans.append((max(start, known[-1].at), end))
     return ComplianceReport(
         max_age=max_age,
         start=start,
-        end=current.at,
-        breaches=_find_breaches(inside, max_age),
-        is_lower_bound=any(_may_omit_breaches(record, max_age) for record in inside),
-        open_days=_merge_into_days(_find_open_spans(records, max_age, start)),
-        first_record_at=records[0].at if past else None,
+        end=end,
+        breaches=_find_breaches(assessed, max_age),
+        is_lower_bound=any(_may_omit_breaches(record, max_age) for record in assessed),
+        open_days=_merge_into_days(sorted(open_spans)),
+        first_record_at=known[0].at if known else None,
+        records=tuple(inside),
+        greatest_age=_find_greatest_age(assessed),
     )
+
+
+def _infer_record(earlier: Sequence[AgeRecord], following: AgeRecord, at: datetime) -> AgeRecord:
+    """Return the keys that worked at a time between two records, because both records have them."""
+    hashes = {key.hash for key in following.oldest}
+    keys = tuple(key for record in earlier[-1:] for key in record.oldest if key.hash in hashes)
+    is_full = len(keys) == MAX_RECORDED_KEYS
+    return AgeRecord(at, earlier[-1].working_count if is_full else len(keys), keys)
+
+
+def _has_breach(record: AgeRecord, max_age: timedelta, at: datetime) -> bool:
+    return any(key.exceeds(max_age, at) for key in record.oldest)
+
+
+def _find_greatest_age(records: Iterable[AgeRecord]) -> timedelta | None:
+    ages = [record.oldest[0].age_at(record.at) for record in records if record.oldest]
+    return None if None in ages else max((age for age in ages if age is not None), default=None)
 
 
 def _find_breaches(records: Iterable[AgeRecord], max_age: timedelta) -> tuple[Breach, ...]:

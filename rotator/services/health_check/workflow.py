@@ -17,6 +17,7 @@ from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.selection import validate_target_names
 from rotator.services.health_check.embedded_store import EmbeddedChecks
 from rotator.services.health_check.inheritance import check_inheritance
+from rotator.services.health_check.key_ages import check_key_ages
 from rotator.services.health_check.local import check_local_setup
 from rotator.services.health_check.openrouter import (
     check_credit,
@@ -129,6 +130,7 @@ def _run_online_checks(
             *check_last_run(runtime),
         ]
     if key_result.ok and store_usable:
+        results.append(check_key_ages(runtime, warn))
         results += _check_targets(runtime, store, names, warn)
     return results
 

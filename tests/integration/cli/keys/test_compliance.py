@@ -10,6 +10,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator import __version__
 from rotator.adapters.clock import SystemClock
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.deployment.guides import blocks
@@ -69,6 +70,7 @@ def test_one_command_finds_the_three_breaches_of_a_year(embedded) -> None:
 @pytest.mark.full
 def test_a_clean_year_with_a_run_every_third_day_passes(embedded, monkeypatch) -> None:
     monkeypatch.chdir(embedded.folder)
+    embedded.times.shift -= timedelta(days=366)  # so that the year has the manual's dates
     embedded.write(policy=POLICY)
     for _ in range(0, 366, 3):
         run_and_wait(embedded, 3)
@@ -94,7 +96,7 @@ def test_deleted_keys_are_reported_in_each_format(stand) -> None:
     rows = list(csv.DictReader(io.StringIO(table.stdout)))
     assert [(row["name"], row["greatest_age_days"]) for row in rows] == [("'=1+1", "100.1")] * 20
     assert (table.exit_code, "at least" in table.stderr, "OAuth" in table.stderr) == (3, True, True)
-    assert_same_shape(stand.document(*RULE, "3d", code=3), SHOWN["keys"])
+    assert_same_shape(stand.document(*RULE, "3d", "--daily", code=3), SHOWN["keys"])
 
 
 def test_a_day_gets_one_record_and_only_from_a_complete_listing(stand) -> None:
@@ -181,7 +183,20 @@ def test_unusable_records_prove_nothing_and_do_not_fail_a_run(stand) -> None:
 
 
 @pytest.mark.parametrize(
-    "words", ["12m", "9999d", "1d --unlimited", "1d --idle 7d", "1d --key-file /dev/null"]
+    "words",
+    [
+        "12m",
+        "9999d",
+        "1d --unlimited",
+        "1d --idle 7d",
+        "1d --key-file /dev/null",
+        "2026-12-17",
+        "1d --until 2026-12-17",
+        "2026-03-02 --until 2026-03-01",
+        "0001-01-01",
+        "1d --until 2026-W10",
+        "1d --until 2026-02-30",
+    ],
 )
 def test_a_request_that_would_prove_less_than_it_seems_is_refused(stand, words) -> None:
     assert stand.call(*RULE, *words.split()).exit_code == 2
@@ -189,5 +204,51 @@ def test_a_request_that_would_prove_less_than_it_seems_is_refused(stand, words) 
 
 
 def test_a_mistaken_period_says_how_to_write_a_year(stand) -> None:
-    for period in ("1y", "2026-01-01"):
+    for period in ("1y", "01/02/2026"):
         assert "365d for a year" in stand.call(*RULE, period).stderr
+
+
+def test_a_clean_quarter_passes_with_its_evidence_despite_a_later_breach(stand) -> None:
+    stand.write([])
+    run_and_wait(stand, 20)
+    key = make_key(stand, "=notebook")  # on 5 January, so too old from noon on 5 April
+    for days in (85, 10, 30):
+        run_and_wait(stand, days)
+    quarter = (*RULE, "2027-01-01", "--until", "2027-03-31")
+
+    report = stand.document(*quarter)["compliance"]
+    assert (report["from"][:19], report["to"][:19]) == (
+        "2027-01-01T00:00:00",
+        "2027-03-31T23:59:59",
+    )
+    assert (report["record_count"], report["greatest_age_days"]) == (2, 85.5)
+    text = stand.call(*quarter, "--daily").stdout
+    for fact in ("90d", "85.5d", "2027-05-10", report["installation"], __version__, key[:12]):
+        assert fact in text
+    assert stand.document(*RULE, "90d", *quarter[-2:])["compliance"]["from"] == report["from"]
+
+    for until, code in (("2027-04-04", 0), ("2027-04-05", 3)):
+        table = stand.call(*quarter[:-1], until, "--daily", "--csv")
+        rows = csv.DictReader(io.StringIO(table.stdout))
+        assert table.exit_code == code
+        assert [(row["recorded_at"][:10], row["oldest_name"]) for row in rows] == [
+            ("2027-01-05", "'=notebook"),
+            ("2027-03-31", "'=notebook"),
+        ]
+    today = stand.document(*quarter[:-1], "2027-05-10", code=3)["compliance"]
+    assert today["to"] == today["checked_at"]
+
+
+def test_check_shows_the_latest_record_or_why_none_can_be_made(stand) -> None:
+    def check():
+        results = {result["name"]: result for result in stand.document("check")["checks"]}
+        assert not results["compliance records"]["warning"]
+        return results["compliance records"]
+
+    stand.write([])
+    run_and_wait(stand, 40)
+    assert ("2026-12-16" in check()["detail"], check()["hint"]) == (True, None)
+    stand.sandbox.account.only_workspace = stand.sandbox.account.default_workspace
+    run_and_wait(stand, 0)
+    assert "2026-12-16" in check()["detail"]
+    assert "workspace" in check()["hint"]

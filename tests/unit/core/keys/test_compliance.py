@@ -28,8 +28,9 @@ def record(at, *created, working=None):
     return AgeRecord(day(at), working or len(keys), keys)
 
 
-def assess(*records):
-    return assess_compliance(records[:-1], records[-1], timedelta(days=90), START)
+def assess(*records, until=None):
+    end = day(until) or records[-1].at
+    return assess_compliance(records[:-1], records[-1], timedelta(days=90), START, end)
 
 
 @pytest.mark.parametrize(
@@ -89,3 +90,24 @@ def test_a_document_decodes_to_its_records_unless_it_is_damaged():
     emptied = [{**document["records"][0], "oldest": []}]
     for damage in ({"keys": []}, {"keys": [1]}, {"records": None}, {"records": emptied}):
         assert decode_age_records(document | damage) is None
+
+
+@pytest.mark.parametrize(
+    ("records", "breaches", "open_days"),
+    [
+        ([record(0, -70), record(30, -70)], [], []),  # too old only after the period
+        ([record(0, -80.5), record(9, -80.5), record(11, -80.5)], [90.5], []),
+        ([record(0, -85), record(11)], [], [(5, 10)]),  # gone at an unknown time
+        ([record(0), record(8), record(11, -200)], [], [(8, 10)]),  # enabled at an unknown time
+        ([record(0), record(11), record(12, -200)], [], []),
+        ([record(11), record(12)], [], [(0, 10)]),
+    ],
+)
+def test_the_time_between_a_periods_last_record_and_its_end_is_assessed(
+    records, breaches, open_days
+):
+    report = assess(*records, until=10)
+    assert [breach.greatest_age / timedelta(days=1) for breach in report.breaches] == breaches
+    assert report.open_days == tuple(
+        (day(first).date(), day(last).date()) for first, last in open_days
+    )
