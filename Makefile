@@ -4,6 +4,7 @@ PYTHON  ?= python3
 VENV    := .venv
 BIN     := $(VENV)/bin
 STAMP   := $(VENV)/.installed
+TEST_STAMP := $(VENV)/.installed-test
 ARGS    ?=
 SEEDS   ?= 1000
 FIRST   ?= 1
@@ -19,7 +20,7 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools demo test test-slow test-deployment test-full drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs pictures format lock dist release clean
+.PHONY: help venv tools test-tools demo test test-slow test-deployment test-full drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs pictures format lock dist release clean
 
 help:  ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -35,15 +36,26 @@ $(VENV)/.created:
 
 venv: $(STAMP)  ## create .venv with rotator and all development tools
 
-$(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
-	@echo "==> installing the development tools into $(VENV) (about 800 MB; a minute the first time)"
-	@$(PIP_INSTALL) --require-hashes -r requirements/dev.txt
-	@echo "==> installing rotator itself, editable"
-	@$(PIP_INSTALL) --no-deps --no-build-isolation -e .
-	@touch $@
-	@echo "==> $(VENV) is ready"
+# Installs the lock file that is the rule's first prerequisite.
+define INSTALL
+@echo "==> installing $< into $(VENV)"
+@$(PIP_INSTALL) --require-hashes -r $<
+@echo "==> installing rotator itself, editable"
+@$(PIP_INSTALL) --no-deps --no-build-isolation -e .
+endef
 
-tools: venv  ## install Vault, jq and curl from conda-forge, unless they are on PATH
+$(TEST_STAMP): requirements/test.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
+	$(INSTALL)
+	@touch $@
+
+# dev.txt includes all of test.txt.
+$(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
+	$(INSTALL)
+	@touch $@ $(TEST_STAMP)
+
+tools: venv test-tools  ## install all development tools, and the programs that the tests run
+
+test-tools: $(TEST_STAMP)  ## install only what `make test` needs; Vault, jq and curl come from PATH or conda-forge
 	@$(BIN)/python -m tests.support.programs vault jq curl
 
 $(VENV)/.demo: requirements/run.txt | $(VENV)/.created
@@ -57,7 +69,7 @@ demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
 # Twice as many workers as cores, because tests often wait for a server or a child process.
 PYTEST = $(BIN)/python -m pytest -n $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )) --dist loadfile --no-loadscope-reorder
 
-test: tools  ## run the tests for every commit; ARGS="-k name" is passed to pytest
+test: test-tools  ## run the tests for every commit; ARGS="-k name" is passed to pytest
 	$(PYTEST) -m "not slow and not full" $(ARGS)
 
 test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaustive suites
@@ -148,7 +160,8 @@ lock: venv  ## resolve the dependencies again and write requirements/*.txt
 	UV_CUSTOM_COMPILE_COMMAND="make lock" && export UV_CUSTOM_COMPILE_COMMAND && \
 	echo "==> requirements/run.txt" && $$compile pyproject.toml -o requirements/run.txt && \
 	echo "==> requirements/build.txt" && $$compile --group pyproject.toml:build -o requirements/build.txt && \
-	echo "==> requirements/dev.txt" && $$compile pyproject.toml --group dev -c requirements/run.txt -o requirements/dev.txt
+	echo "==> requirements/dev.txt" && $$compile pyproject.toml --group dev -c requirements/run.txt -o requirements/dev.txt && \
+	echo "==> requirements/test.txt" && $$compile pyproject.toml --group test -c requirements/dev.txt -o requirements/test.txt
 
 dist:  ## build the package, chart and notes of a release for the image IMAGE (needs helm)
 	@.ci/dist $(IMAGE)

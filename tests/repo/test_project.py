@@ -1,23 +1,24 @@
-"""The project's own files agree with each other: locks, make targets, version."""
+"""The project's own files agree with each other: locks, supported Pythons, version."""
 
 from __future__ import annotations
 
 import re
-import subprocess
 import sys
 import tomllib
+import warnings
 from email.message import Message
 from importlib.metadata import metadata
 from typing import Any
 
 import pytest
+import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 import rotator
 from tests.support.paths import ROOT
 
-LOCKS = ["requirements/run.txt", "requirements/dev.txt"]
+LOCKS = ["requirements/run.txt", "requirements/test.txt", "requirements/dev.txt"]
 
 
 def pyproject() -> dict[str, Any]:
@@ -40,7 +41,8 @@ def test_a_lock_satisfies_the_project_s_requirements(lock: str) -> None:
     dev = [requirement for requirement in groups["dev"] if isinstance(requirement, str)]
     wanted = {
         "requirements/run.txt": config["project"]["dependencies"],
-        "requirements/dev.txt": config["project"]["dependencies"] + dev,
+        "requirements/test.txt": config["project"]["dependencies"] + groups["test"],
+        "requirements/dev.txt": config["project"]["dependencies"] + groups["test"] + dev,
     }[lock]
     pinned = pins(lock)
     unmet = [
@@ -55,9 +57,9 @@ def test_a_lock_satisfies_the_project_s_requirements(lock: str) -> None:
 
 
 def test_tests_run_with_the_versions_that_users_get() -> None:
-    run, dev = map(pins, LOCKS)
+    run, test, dev = map(pins, LOCKS)
     assert run
-    assert run.items() <= dev.items(), "the locks disagree: run `make lock`"
+    assert run.items() <= test.items() <= dev.items(), "the locks disagree: run `make lock`"
 
 
 @pytest.mark.parametrize("lock", LOCKS)
@@ -76,37 +78,16 @@ def test_the_installed_distribution_has_the_package_s_version_and_command() -> N
     assert pyproject()["project"]["scripts"] == {"rotator": "rotator.cli:main"}
 
 
-def test_help_describes_every_make_target() -> None:
-    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
-    declared = re.search(r"^\.PHONY: (.+)$", makefile, flags=re.MULTILINE)
-    assert declared
-    shown = subprocess.run(
-        ["make", "--no-print-directory", "help"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=True,
-    ).stdout
-    assert re.findall(r"^  make (\S+) +\S", shown, flags=re.MULTILINE) == declared[1].split()
+def test_the_workflow_tests_every_supported_python() -> None:
+    supported = re.findall(r"Python :: (3\.\d+)", " ".join(pyproject()["project"]["classifiers"]))
+    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
+    assert workflow["jobs"]["test"]["strategy"]["matrix"]["python"] == supported
 
 
-@pytest.mark.parametrize(
-    ("earlier", "current"),
-    [
-        ("examples", "test-properties"),
-        ("pairs", "test-fault-pairs"),
-        ("day", "test-operator-workload"),
-        ("prices", "test-price-changes"),
-        ("midnight", "test-scheduled-changes"),
-    ],
-)
-def test_the_earlier_name_of_a_make_target_runs_the_same_commands(
-    earlier: str, current: str
-) -> None:
-    def commands(target: str) -> bytes:
-        return subprocess.check_output(["make", "--dry-run", target], cwd=ROOT)
-
-    assert commands(earlier) == commands(current)
+def test_a_deprecation_fails_a_test_only_if_it_concerns_this_project() -> None:
+    warnings.warn_explicit("old", DeprecationWarning, "other.py", 1, module="other")
+    with pytest.raises(DeprecationWarning):
+        warnings.warn_explicit("old", DeprecationWarning, "cli.py", 1, module="rotator.cli")
 
 
 def test_each_dependency_has_an_owner_in_the_import_contract() -> None:

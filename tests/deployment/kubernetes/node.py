@@ -133,7 +133,8 @@ class Node:
             with opener.open(url, timeout=container[probe]["timeoutSeconds"]) as response:
                 return int(response.status)
         except urllib.error.HTTPError as error:
-            return error.code
+            with error:
+                return error.code
         except OSError:
             return 0
 
