@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from textwrap import wrap
 
@@ -32,7 +32,7 @@ instance = {instance}    # part of the name of every key that rotator creates
 [openrouter]
 {base_url}management_key = {management_key}
 warn_unmanaged_keys = true    # also monitor the spending of keys that no target manages
-{network}
+{notify_at}{network}
 {store}
 
 [audit]
@@ -58,6 +58,8 @@ path = {path}    # the keys, and rotator's state"""
 _HTTP_TEMPLATE = """\
 [http]
 listen = {listen}    # the status page and the metrics, for this machine only"""
+
+_NOTIFY_AT_TEMPLATE = "notify_at = {}         # notify at these percentages of such a key's limit\n"
 
 _COMMENT_WIDTH = 100
 _INLINE_CODE_PATTERN = re.compile(r"`[^`]*`")
@@ -100,6 +102,7 @@ class InitialConfig:
         notes: remarks for the operator, which are written as comments.
         command: the command that writes the file.
         listen: the value for `http.listen`, or None for no HTTP server.
+        notify_at: the value for `openrouter.notify_at`, or None for the default.
     """
 
     instance: str
@@ -113,6 +116,7 @@ class InitialConfig:
     notes: tuple[str, ...] = ()
     command: str = "init"
     listen: str | None = None
+    notify_at: tuple[int, ...] | None = field(default=None, kw_only=True)
 
 
 def render_config(config: InitialConfig) -> str:
@@ -124,6 +128,9 @@ def render_config(config: InitialConfig) -> str:
         if config.base_url is not None
         else "",
         management_key=_render_secret_source(config.management_key),
+        notify_at=""
+        if config.notify_at is None
+        else _NOTIFY_AT_TEMPLATE.format(list(config.notify_at)),
         network="".join(
             f"{key} = {render_value(value)}\n"
             for key, value in (("proxy", config.proxy), ("ca_cert", config.ca_cert))

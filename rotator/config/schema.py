@@ -33,6 +33,7 @@ from rotator.core.target import (
     FILE_SUFFIX,
     NEVER_RESETS,
     NO_EXPIRY,
+    WARNING_THRESHOLDS_PERCENT,
     Blackout,
     RotationWindow,
     SafetyThreshold,
@@ -150,6 +151,19 @@ def parse_dollars(value: object) -> float:
     if not isfinite(amount) or amount < 0:
         raise ValueError("must be a finite number of US dollars, zero or more")
     return amount
+
+
+def _parse_thresholds(value: object) -> tuple[int, ...]:
+    if isinstance(value, list | tuple) and all(
+        item in WARNING_THRESHOLDS_PERCENT for item in value
+    ):
+        return tuple(share for share in WARNING_THRESHOLDS_PERCENT if share in value)
+    raise ValueError(
+        "must be an array with any of 50, 75, 90 and 100, as in [90, 100], or [] for none"
+    )
+
+
+Thresholds = Annotated[tuple[int, ...], PlainValidator(_parse_thresholds)]
 
 
 def _parse_audit_path(value: str) -> Path | None:
@@ -322,6 +336,8 @@ class OpenRouterConfig(ConfigTable):
     """Whether `spend`, and the notifications about limits and unusual spending, also cover keys that
     no target manages. `init` and `add` turn this on in a new configuration.
     """
+    notify_at: Thresholds = WARNING_THRESHOLDS_PERCENT
+    """The percentages of an unmanaged key's limit that [send a notification](spending.md#spending-warnings)."""
     proxy: ProxySetting | None = None
     """The URL of an HTTP proxy. If the proxy requires a password, use a reference to a secret that
     contains `http://USER:PASSWORD@HOST:PORT`.

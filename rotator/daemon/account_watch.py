@@ -191,8 +191,14 @@ class AccountWatcher:
     def _collect_key_alerts(self, context: Context, listing: AccountListing) -> dict[str, AlertSet]:
         """Return the alerts about the unmanaged and exempt keys of a listing."""
         state = self._state
-        unmanaged = state.config.openrouter.warn_unmanaged_keys
-        return collect_key_alerts(context, state.registry.snapshots(), listing, unmanaged=unmanaged)
+        settings = state.config.openrouter
+        return collect_key_alerts(
+            context,
+            state.registry.snapshots(),
+            listing,
+            unmanaged=settings.warn_unmanaged_keys,
+            notify_at=settings.notify_at,
+        )
 
     def _run_resync(self) -> None:
         """Resync all targets, and publish the result in the daemon's state (resync job).

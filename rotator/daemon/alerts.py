@@ -17,7 +17,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.unused_key import build_unused_key_alerts
 from rotator.core.spending.byok import build_byok_alerts
 from rotator.core.spending.credit import CreditBalance
-from rotator.core.spending.thresholds import get_current_warning
+from rotator.core.spending.thresholds import get_notified_warning
 from rotator.engine.context import Context
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.storage.incidents import read_incidents
@@ -73,7 +73,7 @@ def collect_target_alerts(
             and failure.reason is Reason.UNAUTHORISED
         ):
             failure = None
-        limit_warning = get_current_warning(snapshot) if snapshot is not None else None
+        limit_warning = get_notified_warning(snapshot) if snapshot is not None else None
         alerts = dict(
             build_target_alerts(
                 status.attention_findings,

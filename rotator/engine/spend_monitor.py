@@ -140,7 +140,12 @@ def poll_spend_anomalies(context: Context) -> dict[str, str]:
 
 
 def collect_key_alerts(
-    context: Context, snapshots: Iterable[Snapshot], account: AccountListing, *, unmanaged: bool
+    context: Context,
+    snapshots: Iterable[Snapshot],
+    account: AccountListing,
+    *,
+    unmanaged: bool,
+    notify_at: tuple[int, ...],
 ) -> dict[str, AlertSet]:
     """Return the alerts about exempt keys, and optionally unmanaged keys, from a listing.
 
@@ -160,7 +165,9 @@ def collect_key_alerts(
     for key in account.keys.values() if unmanaged else ():
         subject = f"{UNMANAGED_SUBJECT_PREFIX}{key.workspace_id} {key.hash[0]}"
         texts = alerts.setdefault(subject, {})
-        if (found := build_unmanaged_key_alerts(key, now)) and _is_unmanaged(context, key):
+        if (found := build_unmanaged_key_alerts(key, notify_at, now)) and _is_unmanaged(
+            context, key
+        ):
             texts.update(found)
             spent = (key.credits.monthly or 0.0) + (key.byok.monthly or 0.0)
             priorities.setdefault(subject, {}).update(dict.fromkeys(found.values(), spent))

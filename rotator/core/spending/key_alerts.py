@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 from rotator.core.formatting import format_exact_money, format_limit, format_money, quote_untrusted
@@ -17,7 +17,7 @@ from rotator.core.ledger.model import ServedKey
 from rotator.core.spending.anomalies import describe_key_anomaly
 from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS, is_exemption_temporary
 from rotator.core.spending.limits import count_against_limit, resolve_limit
-from rotator.core.spending.thresholds import WARNING_THRESHOLDS_PERCENT
+from rotator.core.spending.thresholds import find_crossed_threshold, select_notified_threshold
 from rotator.core.target import LimitReset, Target
 
 UNMANAGED_SUBJECT_PREFIX = "*unmanaged "
@@ -31,29 +31,34 @@ EXEMPT_SUBJECT_PREFIX = "*exempt "
 """Followed by a target's name."""
 
 
-def build_unmanaged_key_alerts(key: IssuedKey, now: datetime) -> dict[str, str]:
+def build_unmanaged_key_alerts(
+    key: IssuedKey, notify_at: Iterable[int], now: datetime
+) -> dict[str, str]:
     """Return a working key's alerts about its limit and about unusual spending, by stable name."""
     if not key.usage or find_invalid_reason(key, now) is not None:
         return {}
     short_hash = key.hash[:12]
     return {
         f"{short_hash} {name}": f"Unmanaged key {short_hash} {_quote_name(key)} {text}"
-        for name, text in _check_unmanaged_key(key, now)
+        for name, text in _check_unmanaged_key(key, notify_at, now)
     }
 
 
-def _check_unmanaged_key(key: IssuedKey, now: datetime) -> Iterator[tuple[str, str]]:
+def _check_unmanaged_key(
+    key: IssuedKey, notify_at: Iterable[int], now: datetime
+) -> Iterator[tuple[str, str]]:
     """Yield the name and description of each condition. A limit of 0 is deliberate, and has none."""
     if key.limit and not _is_near_reset(key.limit_reset, now):
         limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
         spent = count_against_limit(limit, key) or 0.0
-        share = 100 if key.limit_remaining == 0 else spent * 100 / key.limit
-        if crossed := [percent for percent in WARNING_THRESHOLDS_PERCENT if share >= percent]:
+        is_exhausted = key.limit_remaining == 0 or spent >= key.limit
+        crossed = find_crossed_threshold(spent, key.limit, is_exhausted=is_exhausted)
+        if share := select_notified_threshold(crossed, notify_at):
             amounts = f"{format_money(spent)} of {format_limit(key.limit, key.limit_reset)}"
-            effect = ". Its requests are rejected" if share >= 100 else ""
+            effect = ". Its requests are rejected" if is_exhausted else ""
             yield (
-                f"limit {max(crossed)} of {_name_limit_period(limit, now)}",
-                f"has spent {max(crossed)}% of its limit: {amounts}{effect}",
+                f"limit {share} of {_name_limit_period(limit, now)}",
+                f"has spent {share}% of its limit: {amounts}{effect}",
             )
     if _is_near_reset("daily", now):
         return

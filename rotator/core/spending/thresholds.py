@@ -5,7 +5,8 @@ The ledger records the last warning, so that neither a restart nor a cron job re
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from datetime import datetime
 from math import inf
 
@@ -28,10 +29,7 @@ from rotator.core.spending.limits import (
     has_configured_limit,
 )
 from rotator.core.spending.usage import Allowance
-from rotator.core.target import LimitReset
-
-WARNING_THRESHOLDS_PERCENT = (50, 75, 90, 100)
-"""Thresholds in percent of a limit. Of several crossed together, only the highest is reported."""
+from rotator.core.target import WARNING_THRESHOLDS_PERCENT, LimitReset
 
 _CLEAR_WARNING = edits.SetFields("warning_over", {"warned": None})
 
@@ -156,6 +154,19 @@ def plan_limit_warning(snapshot: Snapshot) -> Plan | None:
     return Plan(Reason.LIMIT_NEAR, UpdateLedger(edits.RecordLimitWarning(warning)))
 
 
+def find_crossed_threshold(spent: float, limit: float, *, is_exhausted: bool) -> int:
+    """Return the highest threshold that is reached, or 0. Only an exhausted limit reaches 100."""
+    if is_exhausted:
+        return 100
+    crossed = (share for share in WARNING_THRESHOLDS_PERCENT[:-1] if spent * 100 >= limit * share)
+    return max(crossed, default=0)
+
+
+def select_notified_threshold(crossed: int, notify_at: Iterable[int]) -> int:
+    """Return the highest of `notify_at` up to `crossed`, or 0: spending can jump past a threshold."""
+    return max((share for share in notify_at if share <= crossed), default=0)
+
+
 def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
     """Return the warning for the highest threshold that observed spending has reached, if any.
 
@@ -166,18 +177,15 @@ def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
     # because it may be what is left of a lifetime limit.
     if budget is None or (budget.limit_amount == 0 and has_configured_limit(snapshot)):
         return None
-    crossed = [
-        share
-        for share in WARNING_THRESHOLDS_PERCENT
-        if budget.is_exhausted()
-        or (share < 100 and budget.reported_spent * 100 >= budget.limit_amount * share)
-    ]
-    if not crossed:
+    share = find_crossed_threshold(
+        budget.reported_spent, budget.limit_amount, is_exhausted=budget.is_exhausted()
+    )
+    if not share:
         return None
     reset = budget.limit.reset
     spent = round(budget.reported_spent, 2)
     return LimitWarning(
-        max(crossed), spent, budget.limit_amount, reset, get_current_period_start(snapshot, reset)
+        share, spent, budget.limit_amount, reset, get_current_period_start(snapshot, reset)
     )
 
 
@@ -216,6 +224,14 @@ def get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
     ):
         return None
     return None if _is_warning_outdated(snapshot, warning) else warning
+
+
+def get_notified_warning(snapshot: Snapshot) -> LimitWarning | None:
+    """Return the current warning, lowered to a threshold in the target's `notify_at`, or None."""
+    if (warning := get_current_warning(snapshot)) is None:
+        return None
+    share = select_notified_threshold(warning.share, snapshot.target.key.notify_at)
+    return replace(warning, share=share) if share else None
 
 
 def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:

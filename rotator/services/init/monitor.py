@@ -44,6 +44,8 @@ EXISTING_INSTALLATION_ADVICE = (
 
 _MAX_PORTS_TRIED = 20
 
+_NOTIFY_AT = (90, 100)
+
 
 def choose_listen_address() -> str:
     """Return the default for `http.listen`, with the next free port if its own port is in use."""
@@ -78,7 +80,7 @@ def configure_embedded_monitoring(
             )
     initial = access.build_initial_config(file, store, choose_instance(installation, keys))
     initial = access.save_credentials(initial, console.report)
-    text = render_config(replace(initial, listen=listen))
+    text = render_config(replace(initial, listen=listen, notify_at=_NOTIFY_AT))
     parse(text.encode(), file)  # an unusable path must fail before the store is created
     write_secrets(store, {}, console.warn)
     write_config_file(file, text)
@@ -102,7 +104,7 @@ def configure_vault_monitoring(
         state = _choose_state(vault, keys.values())
     initial = access.build_initial_config(file, build_vault_settings(access, state), state.instance)
     initial = access.save_credentials(initial, console.report)
-    write_config_file(file, render_config(replace(initial, listen=listen)))
+    write_config_file(file, render_config(replace(initial, listen=listen, notify_at=_NOTIFY_AT)))
     return state.prefix
 
 

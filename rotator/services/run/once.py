@@ -179,7 +179,13 @@ def _reconcile_and_notify(
         if run.account is not None:
             snapshots = (report.snapshot for report in run.reports.values() if report.snapshot)
             unmanaged = config.openrouter.warn_unmanaged_keys
-            key_alerts = collect_key_alerts(context, snapshots, run.account, unmanaged=unmanaged)
+            key_alerts = collect_key_alerts(
+                context,
+                snapshots,
+                run.account,
+                unmanaged=unmanaged,
+                notify_at=config.openrouter.notify_at,
+            )
             key_expires_at = None
             with suppress(ServiceError):
                 key_expires_at = context.issuer.whoami_management().expires_at

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from rotator.core.keys.model import get_limit_period_start
-from rotator.core.spending.thresholds import WARNING_THRESHOLDS_PERCENT
+from rotator.core.target import WARNING_THRESHOLDS_PERCENT
 from rotator.events import Event, TargetSpending
 from tests.unit.engine.spending_targets import TARGETS, WANTS
 from tests.unit.engine.year import Year

@@ -32,6 +32,7 @@ def test_monitoring_needs_no_edit_and_changes_no_key(newcomer, has_vault) -> Non
     assert f"http://127.0.0.1:{config.http.listen.port}" in result.stdout
     assert (config.targets, config.warnings, config.http.listen.host) == ((), (), "127.0.0.1")
     assert config.openrouter.warn_unmanaged_keys
+    assert config.openrouter.notify_at == (90, 100)
     assert (config.vault is not None) is has_vault
     assert (newcomer.folder / ".local/share/rotator").exists() is not has_vault
     for command in ("run --once", "status", "check", "spend"):

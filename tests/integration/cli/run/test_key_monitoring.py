@@ -207,3 +207,34 @@ def test_the_keys_that_remove_has_kept_are_reported_as_unmanaged(stand: Stand, s
         stand.sandbox.account.spend(key_hash, 60)
     run(stand)
     assert sent[0].count("Unmanaged key") == 2
+
+
+@pytest.mark.parametrize("owner", ["target", "unmanaged"])
+@pytest.mark.parametrize("notify_at", [[], [75], [50, 100]], ids=str)
+def test_only_the_chosen_thresholds_notify_even_if_spending_jumps_past_them(
+    stand: Stand, sent, owner, notify_at
+) -> None:
+    stand.write(more=NOTIFY)
+    turn_on_warnings(stand)
+    text = stand.path.read_text()
+    if owner == "target":
+        stand.path.write_text(f"{text}key = {{ limit = 10, notify_at = {notify_at} }}\n")
+        run(stand)
+        value = stand.value()
+    else:
+        stand.path.write_text(text.replace("warn_", f"notify_at = {notify_at}\nwarn_"))
+        value = stand.make_key("capped")
+        stand.call("keys", "limit", "capped", "10")
+    for amount in (5, 4, 1):
+        spend(stand, value, amount)
+        run(stand)
+    assert [int(re.search(r"(\d+)% of", text)[1]) for text in sent] == notify_at
+    assert owner != "target" or "90%" in stand.call("history", "billing-api").stdout
+
+
+@pytest.mark.parametrize("value", ["90", '"none"', "[80]", '["90%"]', "[0.9]", "[[90]]", "false"])
+def test_other_thresholds_are_rejected_with_the_choices(stand: Stand, value) -> None:
+    stand.path.write_text(f"{stand.path.read_text()}key = {{ notify_at = {value} }}\n")
+    result = stand.call("check", "--offline")
+    assert result.exit_code == 2
+    assert "50, 75, 90 and 100" in result.output
