@@ -117,11 +117,17 @@ def collect_global_alerts(
             resolved_message=f"{capitalize_first(store_title)} is available again, and rotator has resumed work",
         ),
         f"{GLOBAL_SUBJECT_PREFIX}question": AlertSet(now),  # answered, or we would not be running
-        **(
-            {f"{GLOBAL_SUBJECT_PREFIX}credit": AlertSet(credit.observed_at, credit.build_alerts())}
-            if credit is not None
-            else {}
-        ),
+        **(_build_credit_alerts(credit) if credit is not None else {}),
+    }
+
+
+def _build_credit_alerts(credit: CreditBalance) -> dict[str, AlertSet]:
+    """Give the forecast its own subject, so that 0.8.0 does not resolve it with its lower rate."""
+    alerts = credit.build_alerts()
+    forecast = {"low": alerts.pop("ends")} if "ends" in alerts else {}
+    return {
+        f"{GLOBAL_SUBJECT_PREFIX}credit": AlertSet(credit.observed_at, alerts),
+        f"{GLOBAL_SUBJECT_PREFIX}credit forecast": AlertSet(credit.observed_at, forecast),
     }
 
 

@@ -53,6 +53,8 @@ class SpendingWatcher:
             listing.keys.values(),
             compute_listed_usage(context, snapshots, listing),
             {target.name for target in state.registry.targets()},
+            listing.workspaces,
+            is_complete=listing.is_complete,
         )
         # Only a resync lists the workspaces that no target uses.
         if state.account_spending is not None and (listing.workspace_errors or not is_resync):

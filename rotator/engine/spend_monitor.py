@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import replace
 from datetime import timedelta
 from math import inf
 
@@ -13,7 +12,7 @@ from rotator.core.keys.model import IssuedKey, get_limit_period_start
 from rotator.core.model.alerts import AlertSet
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.anomalies import find_spend_anomalies, needs_last_month
-from rotator.core.spending.credit import CreditBalance, compute_daily_spend
+from rotator.core.spending.credit import CreditBalance, CreditReading, compute_daily_spend
 from rotator.core.spending.key_alerts import (
     EXEMPT_SUBJECT_PREFIX,
     UNMANAGED_SUBJECT_PREFIX,
@@ -26,6 +25,7 @@ from rotator.engine.context import Context, log
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.known_files import read_optional_record
 from rotator.engine.storage.audit import append_audit_event, audit_attention
+from rotator.engine.storage.credit_readings import record_credit_reading
 from rotator.engine.storage.usage_reports import load_usage, read_period_usage
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.ports import Clock, KeyIssuer
@@ -48,10 +48,15 @@ def poll_credit(context: Context) -> CreditBalance | None:
     """
     from rotator.events import AccountCredit, Phase, Result
 
-    credit = read_credit(context.issuer, context.clock)
-    if credit is None:
+    bought, used = context.issuer.credit_totals()
+    if not bought:
         return None
-    credit = replace(credit, daily_spend=_estimate_daily_spend(context))
+    current = CreditReading(context.clock.now(), used)
+    readings = record_credit_reading(context, current)
+    usage = None
+    with suppress(ServiceError):
+        usage = load_usage(context)
+    credit = CreditBalance(current.at, bought - used, compute_daily_spend(readings, current, usage))
     alerts = credit.build_alerts()
     if context.fleet.findings.record("", frozenset((kind, None) for kind in alerts)):
         for message in alerts.values():
@@ -191,17 +196,3 @@ def _is_unmanaged(context: Context, key: IssuedKey) -> bool:
     with suppress(ServiceError):
         return all(key.hash in read_optional_record(context, old.target).kept for old in entries)
     return False
-
-
-def _estimate_daily_spend(context: Context) -> float:
-    """Estimate the account's daily spending from recorded usage, or return 0 if there is none.
-
-    Usage is not recorded around midnight UTC, so the daily reset cannot distort the estimate.
-
-    A failed read also gives 0.
-    """
-    with suppress(ServiceError):
-        if (usage := load_usage(context)) is not None:
-            last_week = format_period_name("weekly", usage.observed_at - timedelta(days=7))
-            return compute_daily_spend(usage, read_period_usage(context.ledgers, last_week))
-    return 0.0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from heapq import nlargest
 
 from rotator.core.formatting import format_money, format_target_count, pluralize
@@ -23,10 +24,11 @@ _ROWS_FOR_TODAY = 2
 
 _MIN_RISE_FACTOR = 2
 _MIN_RISE_USD = 10.0
+_ROUNDING_USD = 0.05
 _MAX_NAME_CHARS = 60
-_FORECAST_BASIS_DAYS = 7
 _MAX_FORECAST_DAYS = 365
 _NEAR_LIMIT_FRACTION = 0.9
+_LISTED_ONLY = "listed keys only"
 _PERIOD_LABELS = {
     "daily": "today",
     "weekly": "this week",
@@ -64,11 +66,16 @@ class SpenderRow:
 
 @dataclass(frozen=True, slots=True)
 class SpendingPanel:
-    """The account's figures if the page may show them, the largest spenders, and their summary."""
+    """The account's figures if the page may show them, the largest spenders, and their summary.
+
+    Attributes:
+        checked_at: the time of the oldest source of the figures, or None without figures.
+    """
 
     figures: list[SpendingFigure]
     top: list[SpenderRow]
     text: str
+    checked_at: datetime | None
 
 
 def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
@@ -80,16 +87,19 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
         if usage.spent_this_month or usage.spent_against_limit or usage.uncounted_byok
     ]
     figures: list[SpendingFigure] = []
+    checked_at = None
     if account is not None:
+        times = (source.observed_at for source in (state.activity, state.credit) if source)
+        checked_at = min((account.oldest_listing_at, *times))
         spenders += account.unmanaged_keys
         figures += _iter_totals(account, spenders, state.activity)
         if state.credit is not None:
-            figures.append(_build_credit_figure(state.credit, state.activity))
+            figures.append(_build_credit_figure(state.credit))
     elif not spenders:
         return None
     earlier_days = account.observed_at.day - 1 if account is not None else 0
     rows = [_build_spender_row(spender, earlier_days) for spender in _select_largest(spenders)]
-    return SpendingPanel(figures, rows, _summarize(spenders))
+    return SpendingPanel(figures, rows, _summarize(spenders), checked_at)
 
 
 def format_spender_name(spender: Spender) -> str:
@@ -107,11 +117,25 @@ def _iter_totals(
     notes = []
     if leader is not None and leader.today:
         notes.append(f"{format_money(leader.today)} by {format_spender_name(leader)}")
-    yield _build_total("Today", account.today, *notes)
-    yield _build_total("This month", account.this_month, f"since 1 {account.observed_at:%B}")
+    yield _build_total("Today", account.today, *notes, _LISTED_ONLY)
+    yield _build_month(account, activity)
     if activity is not None:
         average = format_money(activity.total.credits / len(activity.days))
         yield _build_total("Last 30 days", activity.total, f"{average} a day")
+
+
+def _build_month(account: AccountSpending, activity: ActivityReport | None) -> SpendingFigure:
+    """Return the month as the chart has it, unless the listed keys show that the chart lags."""
+    notes = [f"since 1 {account.observed_at:%B}"]
+    spent = account.compute_month(activity) if activity is not None else SpendAmount()
+    unlisted = spent.credits - account.this_month.credits
+    if activity is None or unlisted < -_ROUNDING_USD:
+        return _build_total("This month", account.this_month, *notes, _LISTED_ONLY)
+    if unlisted > _ROUNDING_USD:
+        notes.append(f"{format_money(unlisted)} outside listed keys")
+    if activity.is_settling or activity.observed_at.date() < account.observed_at.date():
+        notes.append("incomplete")
+    return _build_total("This month", spent, *notes)
 
 
 def _format_figure(amount: float) -> str:
@@ -124,15 +148,12 @@ def _build_total(label: str, spent: SpendAmount, *notes: str) -> SpendingFigure:
     return SpendingFigure(label, _format_figure(spent.credits), [*byok, *notes])
 
 
-def _build_credit_figure(credit: CreditBalance, activity: ActivityReport | None) -> SpendingFigure:
-    """Return the balance and, if the activity is known, how long it will last."""
+def _build_credit_figure(credit: CreditBalance) -> SpendingFigure:
+    """Return the balance, and how long it will last."""
     notes = []
-    if activity is not None and not credit.is_exhausted:
-        # The balance's own estimate is too low until rotator has recorded a whole week.
-        week = list(activity.sum_by_day().values())[-_FORECAST_BASIS_DAYS:]
-        daily = max(credit.daily_spend, sum(day.credits for day in week) / len(week))
-        if credit.remaining < daily * _MAX_FORECAST_DAYS:
-            days = int(credit.remaining / daily)
+    if credit.runs_out_at is not None and not credit.is_exhausted:
+        days = (credit.runs_out_at - credit.observed_at).days
+        if days < _MAX_FORECAST_DAYS:
             duration = pluralize(days, "day") if days else "under a day"
             notes += [f"enough for {duration}", "at the recent rate"]
     return SpendingFigure("Credits left", _format_figure(max(0.0, credit.remaining)), notes)

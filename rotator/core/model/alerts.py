@@ -27,6 +27,12 @@ _FAILURE_ALERT_DELAY = timedelta(hours=1)
 _SENT_ALERT_RETENTION = timedelta(days=90)
 """How long a sent alert stays on record if its subject is no longer observed."""
 
+_RETIRED_ALERTS = ("ends", "runaway")
+"""The last words of the names of alerts that only 0.8.0 and earlier raise.
+
+They stay on record for a day, because such a daemon beside this one would repeat them at each poll.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class AlertSet:
@@ -133,7 +139,11 @@ def mark_alerts_sent(
             unresolved = {
                 name: sent_at
                 for name, sent_at in sent_times.items()
-                if name in names or sent_at > alert_set.observed_at
+                if name in names
+                or sent_at > alert_set.observed_at
+                or (
+                    name.rpartition(" ")[2] in _RETIRED_ALERTS and now - sent_at < timedelta(days=1)
+                )
             }
             kept = {**dict.fromkeys(names, now), **unresolved}
         if kept:

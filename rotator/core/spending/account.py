@@ -1,4 +1,4 @@
-"""What the whole account has spent today and this month, according to its key listings."""
+"""What the account has spent today and this month, according to its key listings and activity."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from datetime import datetime
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.spending.activity import ActivityReport
 from rotator.core.spending.anomalies import describe_key_anomaly
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.core.spending.unmanaged import UnmanagedKey, find_unmanaged_keys
@@ -36,12 +37,14 @@ class Spender:
 
 @dataclass(frozen=True, slots=True)
 class AccountSpending:
-    """The account's current spending. The totals include deleted keys, as `rotator spend` does.
+    """The spending of the keys that rotator has listed, even if they are deleted by now.
 
     Attributes:
         today_by_target: the credits that each target has spent today.
         unmanaged_keys: the unmanaged keys that have spent something this month.
-        key_counts: the number of keys in each workspace.
+        key_counts: the number of keys in each listed workspace.
+        oldest_listing_at: when the workspace with the oldest figures was listed.
+        is_complete: whether every workspace of the account is known to be included.
     """
 
     observed_at: datetime
@@ -50,6 +53,14 @@ class AccountSpending:
     today_by_target: Mapping[str, float]
     unmanaged_keys: tuple[Spender, ...]
     key_counts: Mapping[str | None, int]
+    oldest_listing_at: datetime
+    is_complete: bool
+
+    def compute_month(self, activity: ActivityReport) -> SpendAmount:
+        """Return the activity of this month's completed days, plus today's listed spending."""
+        today = self.observed_at.date()
+        rows = (row for row in activity.rows if today.replace(day=1) <= row.day < today)
+        return sum((row.spent for row in rows), self.today)
 
     def with_unlisted_workspaces(self, earlier: AccountSpending) -> AccountSpending:
         """Return a copy with the keys of the workspaces that only an earlier listing covered."""
@@ -58,15 +69,23 @@ class AccountSpending:
             keys = []
         elif earlier.observed_at.day != self.observed_at.day:
             keys = [replace(key, today=None, problem="") for key in keys]
+        oldest = earlier if earlier.key_counts.keys() - self.key_counts.keys() else self
         return replace(
             self,
             unmanaged_keys=(*self.unmanaged_keys, *keys),
             key_counts={**earlier.key_counts, **self.key_counts},
+            oldest_listing_at=oldest.oldest_listing_at,
+            is_complete=earlier.is_complete,
         )
 
 
 def summarize_account(
-    keys: Collection[IssuedKey], usage: UsageSnapshot, targets: Collection[str]
+    keys: Collection[IssuedKey],
+    usage: UsageSnapshot,
+    targets: Collection[str],
+    workspaces: Collection[str | None] = (),
+    *,
+    is_complete: bool = True,
 ) -> AccountSpending:
     """Return the account's spending, from a listing and the usage as of that listing."""
     today = this_month = SpendAmount()
@@ -84,7 +103,9 @@ def summarize_account(
         this_month=this_month,
         today_by_target=today_by_target,
         unmanaged_keys=tuple(_build_spender(key, usage.observed_at) for key in unmanaged),
-        key_counts=Counter(key.workspace_id for key in keys),
+        key_counts=dict.fromkeys(workspaces, 0) | Counter(key.workspace_id for key in keys),
+        oldest_listing_at=usage.observed_at,
+        is_complete=is_complete,
     )
 
 

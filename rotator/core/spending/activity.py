@@ -44,12 +44,14 @@ class ActivityReport:
         rows: the spending on those days.
         gap_days: the days on which a key whose activity is unavailable may have spent something.
         is_settling: whether the last day ended so recently that OpenRouter is still counting it.
+        observed_at: when the rows were requested.
     """
 
     days: tuple[date, ...]
     rows: tuple[ActivityRow, ...]
     gap_days: frozenset[date]
     is_settling: bool
+    observed_at: datetime
 
     @property
     def incomplete_days(self) -> frozenset[date]:
@@ -99,6 +101,7 @@ def build_activity_report(
         rows=tuple(row for row in rows if days[0] <= row.day <= days[-1]),
         gap_days=frozenset(day for gap in gaps for day in days if day in gap),
         is_settling=(now - _SETTLING_TIME).date() == days[-1],
+        observed_at=now,
     )
 
 

@@ -2,38 +2,96 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from math import fsum
+from itertools import pairwise
+from typing import NamedTuple
 
 from rotator.core.keys.model import get_limit_period_start
-from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
+from rotator.core.spending.usage import ZERO_SPEND, UsageSnapshot
 
 _LOW_CREDIT_HORIZON = timedelta(days=7)
 _MAX_FORECAST_DAYS = 3650.0
-_DAYS_PER_WEEK = 7
+_DAY = timedelta(days=1)
+_WEEK = timedelta(days=7)
+
+_READING_INTERVAL = timedelta(hours=23)
+"""Less than a day, so that each run of a daily schedule adds a reading."""
+
+_MAX_READINGS = 16
+"""Two weeks, so that the days after a weekend do not look like a rise."""
 
 
-def compute_daily_spend(usage: UsageSnapshot, last_week: PeriodUsage | None) -> float:
-    """Return the account's average daily spending over the last seven days, in US dollars.
+class CreditReading(NamedTuple):
+    """The credits that the account had used by a time, on listed keys or in any other way."""
 
-    Days before Monday are estimated from last week's average, or count as zero if `last_week` is
-    None.
+    at: datetime
+    used: float
+
+
+def backfill_readings(current: CreditReading, days: Sequence[float]) -> list[CreditReading]:
+    """Return earlier readings from the spending on past days, as if the last had just ended."""
+    return [
+        CreditReading(current.at - age * _DAY, current.used - sum(days[-age:]))
+        for age in range(len(days), 0, -1)
+    ]
+
+
+def add_reading(readings: Sequence[CreditReading], current: CreditReading) -> list[CreditReading]:
+    """Return the readings to keep: one a day, and none that a wrong clock has put in the future."""
+    kept = [reading for reading in readings if reading.at < current.at + _READING_INTERVAL]
+    if not kept or current.at - kept[-1].at >= _READING_INTERVAL:
+        kept.append(current)
+    return kept[-_MAX_READINGS:]
+
+
+def compute_daily_spend(
+    readings: Sequence[CreditReading], current: CreditReading, usage: UsageSnapshot | None
+) -> float:
+    """Return the account's daily spending in the last seven days, or since a lasting rise.
+
+    Args:
+        usage: what the listed keys have spent, which covers what the first readings may lack.
     """
-    this_week = fsum(
-        usage.get_target_spending(name).credits.weekly or 0.0 for name in usage.targets
+    start = max(readings[0].at, current.at - _WEEK)
+    spent = sum(
+        (later.used - earlier.used) * min(1.0, (later.at - start) / (later.at - earlier.at))
+        for earlier, later in pairwise((*readings, current))
+        if later.at > max(start, earlier.at)
     )
-    days_elapsed = (
-        usage.observed_at - get_limit_period_start("weekly", usage.observed_at)
-    ) / timedelta(days=1)
-    spent_last_week = 0.0
-    if last_week is not None:
-        spent_last_week = fsum(
-            amount.credits for amount in (*last_week.targets.values(), last_week.unmanaged_keys)
+    rates = [spent / _count_days(start, current.at), _compute_rate_since_rise(readings)]
+    if usage is not None:
+        listed = sum(
+            (usage.get_target_spending(name).credits for name in usage.targets), ZERO_SPEND
         )
-    return (
-        this_week + spent_last_week * (_DAYS_PER_WEEK - days_elapsed) / _DAYS_PER_WEEK
-    ) / _DAYS_PER_WEEK
+        rates.append((listed.weekly or 0.0) / _WEEK.days)
+        if current.at - start < _WEEK:
+            month_start = get_limit_period_start("monthly", usage.observed_at)
+            rates.append((listed.monthly or 0.0) / _count_days(month_start, usage.observed_at))
+    return max(rates)
+
+
+def _count_days(start: datetime, end: datetime) -> float:
+    """Return at least 1, because a busy hour says little about the rest of its day."""
+    return max(1.0, (end - start) / _DAY)
+
+
+def _compute_rate_since_rise(readings: Sequence[CreditReading]) -> float:
+    """Return the average of the last days if each cost over twice as much as any before, or 0.
+
+    The week's average would take days to catch up. A single busy day can span two readings, so it
+    takes three, unless nothing was spent before.
+    """
+    rates = [
+        (later.used - earlier.used) / _count_days(earlier.at, later.at)
+        for earlier, later in pairwise(readings)
+    ]
+    for count in range(1, min(_WEEK.days, len(rates))):
+        before = max(0.0, *rates[:-count])
+        if min(rates[-count:]) > 2 * before and (count > 2 or not before):
+            return sum(rates[-count:]) / count
+    return 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +101,7 @@ class CreditBalance:
     Attributes:
         observed_at: when the balance was read.
         remaining: the balance in US dollars.
-        daily_spend: the average daily spending of all keys.
+        daily_spend: the result of `compute_daily_spend`.
     """
 
     observed_at: datetime

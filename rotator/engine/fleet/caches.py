@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from math import inf
@@ -13,6 +13,7 @@ from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicySummary, find_policy_types_in_use
 from rotator.core.model.actions import Plan
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.spending.credit import CreditReading
 from rotator.core.spending.usage import UsageSnapshot
 from rotator.errors import RejectedError, UnauthorizedError
 
@@ -294,9 +295,13 @@ class UsageCache:
     """The latest usage of the whole account, and that of workspaces that were listed on demand.
 
     `rotator.engine.usage` updates and saves it.
+
+    Attributes:
+        credit_readings: the account's last known readings. Writers replace the whole value.
     """
 
     def __init__(self) -> None:
+        self.credit_readings: Sequence[CreditReading] = ()
         self._lock = threading.Lock()
         self._latest: UsageSnapshot | None = None
         self._by_workspace: dict[str | None, UsageSnapshot] = {}

@@ -27,6 +27,7 @@ STORED_DOCUMENTS = (
     "groups/$customer_list",
     "spend/$period",
     "spend/changed",
+    "spend/credit",
     "spend/delivery-$target",
     "spend/health",
     "spend/incidents",

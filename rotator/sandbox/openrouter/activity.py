@@ -45,10 +45,9 @@ class ActivityEndpoints(AccountState):
         return {requested}
 
     def _select_keys(self, hash_: str | None) -> Iterable[Key]:
-        """Return one key, or all keys. That the latter include deleted keys is an assumption."""
+        """Return one key, or all in scope. That those include deleted keys is an assumption."""
         if hash_ is None:
-            self._require_scope(None)
-            return self._keys.values()
+            return [key for key in self._keys.values() if self._is_in_scope(key.workspace_id)]
         key = self._keys.get(hash_)
         if key is not None and key.deleted and self.deviations.deleted_key_activity_empty:
             return ()

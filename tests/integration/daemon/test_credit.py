@@ -11,7 +11,6 @@ from rotator.core.keys.model import SpendCounters, get_limit_period_start
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.planner.plan import plan_target
 from rotator.core.spending.anomalies import find_spend_anomalies
-from rotator.core.spending.credit import CreditBalance, compute_daily_spend
 from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot, format_period_name
 from rotator.core.target import KeySettings
 from rotator.daemon.alerts import collect_target_alerts
@@ -37,29 +36,6 @@ def usage_snapshot(at: datetime, weekly: float) -> UsageSnapshot:
             )
         },
     )
-
-
-def spent_last_week(dollars: float) -> PeriodUsage:
-    return PeriodUsage(
-        MONDAY - timedelta(days=7), MONDAY, {"billing": SpendAmount(dollars)}, SpendAmount()
-    )
-
-
-def test_one_busy_day_does_not_inflate_the_daily_spend_rate() -> None:
-    """At $2 a day plus $20 on one Monday, $68 must not trigger an alert on any day of that week."""
-    for day in range(1, 8):
-        pace = compute_daily_spend(
-            usage_snapshot(MONDAY + timedelta(days=day - 0.01), 18.0 + 2 * day), spent_last_week(14)
-        )
-        assert 4 < pace < 5
-        assert not CreditBalance(NOW, 68.0, pace).build_alerts()
-    assert (
-        compute_daily_spend(
-            usage_snapshot(MONDAY + timedelta(minutes=20), 0.1), spent_last_week(14)
-        )
-        < 2.1
-    )
-    assert compute_daily_spend(usage_snapshot(MONDAY + timedelta(days=3), 21.0), None) == 3.0
 
 
 @pytest.mark.parametrize(

@@ -74,7 +74,7 @@ def test_the_account_is_requested_and_shown_only_where_that_is_allowed(stand, ht
         eventually(lambda: daemon.state.credit, "the credits were read")
         page = read_page(daemon)
     assert [text in page for text in ("skunkworks", "lab/model", "$992.75")] == [is_shown] * 3
-    assert count_requests() == is_shown
+    assert count_requests() == is_shown + 1, "the first forecast makes one request"
 
 
 def test_a_failure_is_shown_beside_the_rest_and_retried_after_an_hour(stand):
@@ -86,7 +86,8 @@ def test_a_failure_is_shown_beside_the_rest_and_retried_after_an_hour(stand):
         assert 'class="notice' not in page
         # This listing covers only the default workspace.
         assert "skunkworks" in list_keys_after(daemon, minutes=50)
-        assert count_requests() == 1
+        eventually(lambda: daemon.state.credit, "the first forecast has made its request")
+        assert count_requests() == 2
         stand.sandbox.faults.clear()
         page = list_keys_after(daemon, minutes=11)
         assert "lab/model" in page

@@ -425,6 +425,13 @@ class FakeIssuer:
     def credit(self) -> float | None:
         return self._call("credit", lambda: self.account.credit)
 
+    def credit_totals(self):
+        left = self.credit()
+        return (0.0, 0.0) if left is None else (1000.0 + left, 1000.0)
+
+    def activity(self):
+        return self._call("activity", tuple)
+
     def _call(
         self,
         name: str,

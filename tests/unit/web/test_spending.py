@@ -84,10 +84,26 @@ def test_spending_comes_after_problems_and_before_healthy_targets():
     assert titles == ["Needs", "Spending", "Other", "Recent"]
 
 
-def test_the_forecast_of_the_credits_follows_the_last_week():
-    activity = report_of({"a": [1] * 23 + [10] * 7})
-    page = render(with_keys([], activity=activity, credit=CreditBalance(NOW, 125.0)))
+def test_the_page_shows_the_same_forecast_as_the_alert():
+    page = render(with_keys([], credit=CreditBalance(NOW, 125.0, 10.0)))
     assert "Credits left $125.00 enough for 12 days" in page.one("dl", "figures").text
+
+
+@pytest.mark.parametrize(
+    ("daily", "text"),
+    [
+        (21, "$190.00 since 1 June $180 outside listed keys Last"),
+        (1, "$10.00 since 1 June Last"),
+        (0.5, "$10.00 since 1 June listed keys only"),
+        (None, "$10.00 since 1 June listed keys only"),
+    ],
+)
+def test_the_month_agrees_with_the_chart_or_says_what_it_covers(daily, text):
+    state = with_keys([], activity=daily and report_of({"a": [daily] * 30}))
+    state["account_spending"] = replace(
+        state["account_spending"], today=SpendAmount(1), this_month=SpendAmount(10)
+    )
+    assert f"This month {text}" in render(state).one("dl", "figures").text
 
 
 def test_the_figures_of_the_chart_are_available_as_a_table():

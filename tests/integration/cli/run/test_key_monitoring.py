@@ -14,7 +14,7 @@ from rotator.daemon.account_watch import AccountWatcher
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.support.stand import Stand
+from tests.support.stand import Stand, eventually
 
 
 @pytest.fixture
@@ -238,3 +238,51 @@ def test_other_thresholds_are_rejected_with_the_choices(stand: Stand, value) -> 
     result = stand.call("check", "--offline")
     assert result.exit_code == 2
     assert "50, 75, 90 and 100" in result.output
+
+
+def spend_on_a_deleted_key(stand: Stand, amount: float) -> None:
+    spend(stand, value := stand.make_key(), amount)
+    stand.sandbox.account.set_deleted(hashlib.sha256(value.encode()).hexdigest())
+
+
+@pytest.mark.parametrize("withheld", [set(), {"/activity"}], ids=["activity", "no activity"])
+def test_spending_that_no_listing_shows_is_forecast_across_a_purchase(
+    stand: Stand, sent, withheld
+) -> None:
+    stand.write((), more=NOTIFY)
+    stand.sandbox.account.withheld |= withheld
+    run(stand)
+    stand.sandbox.account.total_credits += 50
+    requests = stand.sandbox.faults.add(Fault(kind=FaultKind.LATENCY, path="*/activity", seconds=0))
+    for days_left in (9.5, 8.5, 7.5, 6.5, 5.5):
+        spend_on_a_deleted_key(stand, 100)
+        assert run(stand, days=1) == 0
+        assert ["credits" in text for text in sent] == ([True] if days_left < 7 else [])
+    assert stand.sandbox.faults.hits(requests) == 0
+
+
+@pytest.mark.parametrize("process", ["run", "daemon", "no activity", "no record", "damaged record"])
+def test_the_credits_are_forecast_on_the_first_day(stand: Stand, sent, process) -> None:
+    stand.write((), more=NOTIFY)
+    stand.times.shift -= timedelta(days=14)
+    for _ in range(14):
+        if process == "no activity":
+            stand.sandbox.account.withheld.add("/activity")
+            spend(stand, stand.make_key(), 50)
+        else:
+            spend_on_a_deleted_key(stand, 50)
+        stand.times.shift += timedelta(days=1)
+    if process == "no record":
+        stand.sandbox.faults.add(
+            Fault(kind=FaultKind.ERROR, api="vault", path="*/spend/credit", status=400, count=None)
+        )
+    if process == "damaged record":
+        stand.sandbox.vault.write("rotator/spend/credit", {"used": [[1, None]]})
+    if process == "daemon":
+        with running(stand) as daemon:
+            eventually(lambda: daemon.state.credit, "the credits were read")
+            assert daemon.state.credit_ends_at - daemon.state.credit.observed_at == timedelta(
+                days=6
+            )
+    else:
+        assert (run(stand), ["credits" in text for text in sent]) == (0, [True])

@@ -49,6 +49,7 @@ def call_every_method(stand: Stand, issuer: OpenRouterIssuer) -> None:
         "whoami_management": [()],
         "may_change_keys": [()],
         "credit": [()],
+        "credit_totals": [()],
         "activity": [(), (new,)],
         "attached": [(place.kind, None, 60) for place in places],
         "read_allowlist": [(allowlist, 60) for allowlist in allowlists],

@@ -1,0 +1,51 @@
+"""The forecast of the credits, from hourly or daily readings of the account."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.spending.credit import CreditReading, add_reading, compute_daily_spend
+from tests.unit.core.builders import DAY, NOW
+
+
+def forecast(days, runs_per_day=24):
+    """Return the daily rate after each run, for this spending on each day."""
+    current = CreditReading(NOW, 500.0)
+    readings = [current]
+    rates = []
+    for amount in days:
+        for _ in range(runs_per_day):
+            current = CreditReading(
+                current.at + DAY / runs_per_day, current.used + amount / runs_per_day
+            )
+            readings = add_reading(readings, current)
+            rates.append(compute_daily_spend(readings, current, None))
+    return rates
+
+
+@pytest.mark.parametrize("runs_per_day", [1, 24])
+def test_steady_spending_is_known_after_one_day(runs_per_day):
+    rates = forecast([20] * 40, runs_per_day)[runs_per_day - 1 :]
+    assert (min(rates), max(rates)) == pytest.approx((20, 20))
+
+
+@pytest.mark.parametrize("runs_per_day", [1, 24])
+@pytest.mark.parametrize("quiet_days", range(14, 38, 4))
+def test_one_busy_day_counts_as_a_seventh_of_the_week(runs_per_day, quiet_days):
+    assert 4 < max(forecast([2] * quiet_days + [20] + [2] * 9, runs_per_day)) < 5
+
+
+def test_a_lasting_rise_counts_in_full_before_the_week_is_over():
+    assert forecast([1] * 20 + [21] * 4)[-1] > 19
+
+
+def test_weekends_do_not_move_the_forecast():
+    rates = forecast(([70] * 5 + [0] * 2) * 6)[7 * 24 :]
+    assert 47 < min(rates) <= max(rates) < 53
+
+
+def test_a_reading_from_a_wrong_clock_is_dropped():
+    current = CreditReading(NOW, 5.0)
+    assert add_reading([CreditReading(NOW + timedelta(days=400), 4.0)], current) == [current]
