@@ -8,7 +8,7 @@ writes are check-and-set, and the first report of a closed period wins.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -176,7 +176,7 @@ def save_usage(
             ).with_renames(renames)
             if previous is not None:
                 # Before the usage is overwritten, so that a crash in between cannot lose a period.
-                _save_closed_periods(context, previous, current)
+                _save_closed_periods(context, previous, current, observed)
             if previous is None or not _is_from_same_day(previous, current):
                 _publish_daily_report(
                     context, replace(current, allowances=_compute_allowances(observed, account))
@@ -197,7 +197,9 @@ def save_usage(
     context.fleet.usage.store(current)
 
 
-def _save_closed_periods(context: Context, previous: UsageSnapshot, current: UsageSnapshot) -> None:
+def _save_closed_periods(
+    context: Context, previous: UsageSnapshot, current: UsageSnapshot, observed: Sequence[Snapshot]
+) -> None:
     """Store the reports of the week and the month of `previous`, if they ended by `current`.
 
     A report is skipped if its figures span more than one period, because rotator did not run for a
@@ -205,7 +207,10 @@ def _save_closed_periods(context: Context, previous: UsageSnapshot, current: Usa
     """
     for length in PERIOD_LENGTHS:
         if previous.observed_at < get_limit_period_start(length, current.observed_at):
-            period = compute_last_period(length, previous, current)
+            ledgers = {snapshot.target.name: snapshot.ledger for snapshot in observed}
+            period = compute_last_period(
+                length, previous, current.with_unobserved_keys(ledgers), ledgers.values()
+            )
             inside_period = period.ended_at - RESET_LAG
             # If rotator did not run for a whole period, the figures span several periods.
             if period.started_at == get_limit_period_start(length, inside_period):
@@ -342,7 +347,11 @@ def collect_current_usage(
     # needs the stored readings of keys: without them, its keys already count as unmanaged.
     candidates = usage.targets if previous is not None and previous.keys else account.keys_by_target
     spenders = (name for name in filter(is_requested, candidates) if name not in missing)
-    reported = (*ledgers, *(name for name in spenders if _has_spent_this_month(usage, name)))
+    undercounted = usage.find_undercounted_targets(get_limit_period_start("monthly", listed_at))
+    reported = (
+        *ledgers,
+        *(name for name in spenders if name in undercounted or _has_spent_this_month(usage, name)),
+    )
     spent = {name: usage.get_target_spending(name) for name in (*reported, UNMANAGED_KEYS_TARGET)}
     return replace(
         usage, targets=spent, allowances=_compute_allowances(snapshots, account)

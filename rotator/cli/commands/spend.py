@@ -142,14 +142,26 @@ def spend(
             "cents",
         )
         print_csv(header, ([report.period, *_csv_cells(row)] for row in report.rows))
+    elif over is not None and not report.rows and not report.unmanaged_keys:
+        _print_nobody_over(report, by, over)
     else:
         _print_unmanaged_keys(report.unmanaged_keys or [], show_all=over is not None)
         _print_report(report, by, include_other_keys=not names)
+        for row in report.rows:
+            if row.allowance is not None and row.allowance.exemption:
+                echo(f"{row.name}: {row.allowance.exemption}")
     if not as_json:
         _print_caveats(report, include_other_keys=as_csv and not names)
     _warn_about_missing_targets(report.missing)
     states = (finding.state or TargetState.UNREACHABLE for finding in report.missing.values())
     return exit_codes.from_states(states)
+
+
+def _print_nobody_over(report: SpendReport, by: Grouping, over: int) -> None:
+    if report.end is None:
+        echo(f"{report.period}: no {by} has spent {over}% of its limit or more.")
+    else:
+        echo(f"{report.period}: the report of a past period has no limits. Omit --over.")
 
 
 def _warn_about_missing_targets(missing: Mapping[str, Finding]) -> None:
@@ -201,6 +213,8 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
         allowance: figures to [show a customer](customer-signup.md#show-your-customers-what-they-spent).
             Null without a limit, for a group, and for a past period. For a customer with two keys,
             they describe the key that is closest to its limit
+        limit_enforced: false while a key is [exempt from the limit](rotation.md#money). Null if
+            `allowance` is null
         at_least: true if the amount is a lower bound, because a key was deleted outside rotator
             before its final usage was recorded
         counted_for: for a shared key, or the key of a removed target, the target to which the spending is attributed
@@ -218,6 +232,7 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
             {
                 **_amounts_to_json(row),
                 "allowance": row.allowance.to_json() if row.allowance else None,
+                "limit_enforced": not row.allowance.exemption if row.allowance else None,
                 "at_least": row.is_lower_bound,
                 "counted_for": row.key_owner,
             }

@@ -30,7 +30,6 @@ from rotator.core.model.actions import Plan
 from rotator.core.planner.status import RetiringKeyStatus, ServedKeyUse, TargetStatus
 from rotator.core.reasons import Reason
 from rotator.core.scheduling.durations import format_duration
-from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS, is_exemption_temporary
 from rotator.core.target import NO_EXPIRY, KeySettings
 
 _HashFormat = Callable[[str], str]
@@ -130,7 +129,7 @@ def _detail_lines(
                 "attached",
                 f"{'possibly not yet ' if status.served.unguarded else ''}to the {attachment}",
             )
-        yield from _limit_lines(status, status.served)
+        yield from _limit_lines(status)
         yield from _pending_setting_lines(status.target.key, status.served)
     if status.hold is not None:
         yield "next", "on hold"
@@ -162,9 +161,10 @@ def _detail_lines(
 
 
 def list_notes(status: TargetStatus) -> list[str]:
-    """Return the sentences of a target's findings, except those that `format_failure` covers."""
+    """Return the sentences of a target's exemption and findings, except what `format_failure` covers."""
     effects = dict(status.failure_effects)
-    return [finding.sentence for finding in status.displayed_findings if finding not in effects]
+    notes = [finding.sentence for finding in status.displayed_findings if finding not in effects]
+    return [*notes, status.exemption] if status.exemption else notes
 
 
 def _format_served_use(use: ServedKeyUse, now: datetime) -> str:
@@ -177,14 +177,10 @@ def _format_served_use(use: ServedKeyUse, now: datetime) -> str:
     return f"{last_use}, possibly only by rotator's own test" if last_use else "no use is recorded"
 
 
-def _limit_lines(status: TargetStatus, served: ServedKey) -> Iterator[tuple[str, str]]:
+def _limit_lines(status: TargetStatus) -> Iterator[tuple[str, str]]:
     """Yield the served key's limit, and its origin if that is not the configuration."""
     limit = status.limit
-    if is_exemption_temporary(status.target, served):
-        yield "limit", f"the adopted key keeps its own limit {UNTIL_EXEMPTION_ENDS}"
-    elif served.limit_kept:
-        yield "limit", "the key keeps its current limit until the next rotation"
-    elif limit is not None and limit.amount is not None and status.target.key.limit is None:
+    if limit is not None and limit.amount is not None and status.target.key.limit is None:
         yield "limit", f"{format_limit(limit.amount, limit.reset)} (set on the key at OpenRouter)"
     elif limit is not None and limit.amount is not None:
         is_period_inherited = limit.reset is not None and status.target.key.limit_reset is None

@@ -705,13 +705,16 @@ def _add_deleted_spending(
 
     The spending goes to `uncounted` if it was exempt from the limit. Exempt spending from before
     the current week and month no longer affects a periodic limit, so it is merged into
-    `deleted_spending`.
+    `deleted_spending`, unless a lifetime limit could then count it.
     """
     counted, uncounted, now = ledger.deleted_spending, ledger.uncounted, spending.seen_at
     periods_start = min(
         get_limit_period_start("weekly", now), get_limit_period_start("monthly", now)
     )
-    if uncounted is not None and uncounted.seen_at < periods_start:
+    terms = ledger.served.terms if ledger.served is not None else None
+    has_lifetime_limit = terms is not None and terms.limit is not None and terms.limit_reset is None
+    may_merge = not (ledger.whole_life or has_lifetime_limit)
+    if may_merge and uncounted is not None and uncounted.seen_at < periods_start:
         counted, uncounted = _add_readings(uncounted, counted), None
     if counts_against_limit:
         return replace(

@@ -222,9 +222,9 @@ class TrackedKey:
         delete_claimed: the same for deleting the key.
         compromised: whether an operator reported the key as leaked.
         limit_kept: whether the key is exempt from the target's limit: rotator leaves the key's own
-            limit unchanged and does not count its spending. This applies to keys from 0.1.0,
-            which limited only new keys, and to keys that had spent the target's limit before they
-            were adopted.
+            limit unchanged, and counts its spending only if it is a customer's own adopted key. This
+            applies to keys from 0.1.0, which limited only new keys, and to keys that had spent the
+            target's limit before they were adopted.
         lifetime_kept: whether successors inherit the key's lifetime, that is, the time from its
             creation to its expiry (see `rotator.core.model.expiry`).
         temporary: whether 0.3.0 recorded that the target's access ends when this key expires.
@@ -574,7 +574,7 @@ class Ledger:
             None.
         uncounted: the combined spending of deleted keys that were exempt from the target's limit
             (`TrackedKey.limit_kept`). It is moved to `deleted_spending` once every limit period has
-            reset.
+            reset, unless a lifetime limit could then count it.
         unread_since: since when the secret has been unreadable although Vault responds, by Vault's
             clock. None while the secret is readable.
         unexplained: the hashes of untracked keys: valid keys with this target's marker that this

@@ -33,6 +33,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import compute_deactivation, compute_desired_state
 from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
+from rotator.core.spending.exemptions import plan_exemption_end
 from rotator.core.spending.limits import plan_limits
 
 
@@ -78,7 +79,7 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
         findings += key_plan.findings
     if ledger.paused.why is Reason.OVER_LIMIT and (limits_plan := plan_limits(snapshot)):
         return limits_plan
-    return _plan_cleanup(snapshot, ledger.paused, findings)
+    return plan_exemption_end(snapshot) or _plan_cleanup(snapshot, ledger.paused, findings)
 
 
 def _describe_deactivation_source(snapshot: Snapshot, deactivation: Deactivation) -> str:

@@ -38,7 +38,11 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.model.untracked_keys import is_untracked
-from rotator.core.planner.key_records import build_adopted_key, build_restored_key
+from rotator.core.planner.key_records import (
+    begins_whole_life,
+    build_adopted_key,
+    build_restored_key,
+)
 from rotator.core.planner.lost_limit import (
     detect_lost_limit,
     plan_key_limit_drift,
@@ -89,7 +93,12 @@ def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
         # Applications already have an imported key, so the hooks do not run for it. If rotator
         # created the key, the lost ledger was the only record of whether its delivery succeeded.
         must_deliver = served.minted_by_us and snapshot.delivers_key
-        ledger = replace(ledger, served=served, announced="" if must_deliver else served.hash)
+        ledger = replace(
+            ledger,
+            served=served,
+            announced="" if must_deliver else served.hash,
+            whole_life=begins_whole_life(snapshot, served, lookup.key),
+        )
         return Plan(Reason.FIRST_SEEN, UpdateLedger(edits.CreateLedger(ledger)))
     foreign = _build_foreign_value(snapshot, snapshot.now)
     return Plan(

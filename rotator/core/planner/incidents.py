@@ -45,7 +45,9 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
                 "key. Restart any application that started without a key."
             )
             return Finding(Reason.WITHDRAWN, detail)
-        case UpdateLedger(EndExemptions()):
+        case UpdateLedger(EndExemptions(keys)) if snapshot.target.is_customer and any(
+            map(snapshot.is_key_valid, keys)
+        ):
             detail = (
                 "The adopted key is no longer exempt from the customer's limit of "
                 f"{format_configured_limit(snapshot.target.key)}. If the customer needs more, "

@@ -17,7 +17,8 @@ from rotator.core.ledger.model import (
 from rotator.core.model.expiry import should_inherit_lifetime
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.limits import has_spent_limit
+from rotator.core.spending.exemptions import needs_exemption
+from rotator.core.spending.limits import resolve_limit
 from rotator.core.target import SecretRef
 
 
@@ -71,14 +72,23 @@ def build_served_key(
 
 
 def build_adopted_key(snapshot: Snapshot, key: IssuedKey) -> ServedKey:
-    """Return the served record for a key that rotator found in the field.
-
-    If rotator did not create the key and the key has already spent the target's limit, it keeps its
-    own limit until it is replaced, because adopting a key must not cut off applications.
-    """
+    """Return the served record for a key that rotator found in the field."""
     served = build_served_key(snapshot, key)
-    keeps_own_limit = not served.minted_by_us and has_spent_limit(snapshot.target.key, key)
-    return replace(served, limit_kept=keeps_own_limit)
+    return replace(served, limit_kept=needs_exemption(snapshot, served, key))
+
+
+def begins_whole_life(snapshot: Snapshot, served: ServedKey, key: IssuedKey) -> bool:
+    """Return whether a new ledger's lifetime limit counts from its adopted key.
+
+    Otherwise each key only passes on its remainder, which misses what old keys spend afterwards.
+    That is still necessary if the key had predecessors, or has a lower limit that must not be raised.
+    """
+    limit = resolve_limit(snapshot.target.key, key)
+    if limit.amount is None or limit.reset or parse_marker(key.name) or not key.limits_known:
+        return False
+    counts_from_zero = served.limit_kept and not snapshot.target.is_customer
+    own_limit = key.limit_remaining if counts_from_zero else key.limit
+    return key.limit is None or (own_limit or 0.0) >= limit.amount
 
 
 def keep_last_observed_version(ledger: Ledger, served: ServedKey) -> ServedKey:

@@ -48,6 +48,8 @@ from rotator.core.rules.spending_readings import (
 )
 from rotator.core.rules.switching import LIKELY_CAUSES, is_awaiting_switch, list_newer_old_keys
 from rotator.core.scheduling.windows import find_next_opening
+from rotator.core.spending.adopted_keys import find_counted_exempt_keys
+from rotator.core.spending.exemptions import EndExemptions
 from rotator.core.target import Target
 
 
@@ -305,6 +307,8 @@ def _plan_missing_key(snapshot: Snapshot, entry: RetiringKey) -> Plan:
         if lookup is None:
             return Plan(Reason.GONE, needs=(NeedKeyLookup(canary),))
         if lookup.key is not None:
+            if entry.hash in find_counted_exempt_keys(snapshot):
+                return Plan(Reason.GONE, UpdateLedger(EndExemptions(frozenset({entry.hash}))))
             spent = snapshot.last_spending.get(entry.hash)
             return Plan(Reason.GONE, UpdateLedger(edits.RecordKeyDeleted(entry.hash, spent)))
     return Plan.from_blocker(Finding(Reason.WRONG_ACCOUNT, "", entry.hash))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from rotator.core.formatting import format_timestamp
@@ -43,6 +43,7 @@ from rotator.core.rules.spending_readings import apply_reading
 from rotator.core.rules.switching import has_new_key_spent
 from rotator.core.rules.unused_key import check_unused_key
 from rotator.core.spending.byok import check_byok_over_limit
+from rotator.core.spending.exemptions import describe_exemption
 from rotator.core.spending.limits import build_configured_budget, build_served_key_budget
 from rotator.core.spending.thresholds import check_limit_exhausted
 from rotator.core.target import AccessState, Target
@@ -103,6 +104,7 @@ class TargetStatus:
         claim: the claim of an action that is in progress or was interrupted, or None.
         claim_expires_at: when any process may recover that claim, by Vault's clock.
         limit: the configured spending limit, or else the served key's own limit.
+        exemption: says that a key is exempt from the limit and what ends that, or is "".
         consumer_impact: one sentence on whether applications have a working key, as far as known.
         failure: the current failure, or None.
         is_retry_held: whether the hold stops the retries of that failure.
@@ -132,6 +134,7 @@ class TargetStatus:
     sibling_ledgers: tuple[Ledger, ...] = ()
     is_retry_held: bool = False
     failure_effects: tuple[tuple[Finding, str], ...] = ()
+    exemption: str = field(default="", kw_only=True)
 
     @property
     def access(self) -> AccessState:
@@ -288,6 +291,7 @@ def build_target_status(
         claim=snapshot.claim,
         claim_expires_at=observed_ledger.claim_expires_at() if snapshot.claim is not None else None,
         limit=_get_effective_limit(snapshot),
+        exemption=describe_exemption(snapshot),
         consumer_impact=_describe_consumer_impact(snapshot),
         failure=failure,
         findings=add_deadline_findings(snapshot, dict.fromkeys((*planned, *observed))),

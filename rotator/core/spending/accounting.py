@@ -25,9 +25,8 @@ from rotator.core.keys.model import (
     find_invalid_reason,
     get_limit_period_start,
 )
-from rotator.core.ledger.model import Ledger, SpendingReading
+from rotator.core.ledger.model import Ledger, ServedKey, SpendingReading
 from rotator.core.spending.usage import (
-    CLOCK_TOLERANCE,
     HASH_PREFIX_CHARS,
     REPORT_DECIMALS,
     UNMANAGED_KEYS_TARGET,
@@ -55,7 +54,8 @@ def advance_usage(
 
     The increase in each key's spending is added to the target that had the key at its previous
     reading. A key that is read for the first time counts for the target in its marker. Without a
-    marker, it counts for the target that tracks it, unless the key predates the previous snapshot.
+    marker, it counts for the target that tracks it. An unmanaged key takes its spending along to
+    the target that adopts it.
 
     Keys that were last read before last month are dropped. The result has no allowances.
 
@@ -66,12 +66,14 @@ def advance_usage(
         ledgers: the ledgers that could be read, by target name.
         marked: for each target, the hashes of the keys whose marker names it.
     """
-    base = before or UsageSnapshot(at, {})
+    serving, retiring = _index_targets_by_key(ledgers)
+    owners = {key[:HASH_PREFIX_CHARS]: min(names) for key, names in {**retiring, **serving}.items()}
+    base = (before or UsageSnapshot(at, {})).with_adoptions(owners)
     marker_targets = {key_hash: name for name, hashes in marked.items() for key_hash in hashes}
     retention_start = get_retention_start(at)
     readings = _collect_key_readings(at, keys, ledgers, retention_start)
     updated, attributed_to = _attribute_readings(base, readings, keys, ledgers, marker_targets)
-    increases = _sum_increases(base, at, updated, keys, ledgers, marker_targets)
+    increases = _sum_increases(base, at, updated, ledgers, marker_targets)
     key_usage = {
         name: usage for name, usage in base.keys.items() if usage.spent.seen_at >= retention_start
     }
@@ -137,7 +139,6 @@ def _sum_increases(
     base: UsageSnapshot,
     at: datetime,
     updated: Mapping[str, KeyUsage],
-    keys: Mapping[str, IssuedKey],
     ledgers: Mapping[str, Ledger],
     marker_targets: Mapping[str, str],
 ) -> Mapping[str, SpendingReading]:
@@ -160,9 +161,7 @@ def _sum_increases(
             if (previous.spent.credits, previous.spent.byok) != (spent.credits, spent.byok):
                 increases[previous.target] = (spent - previous.spent) + increases[previous.target]
         elif key_hash not in already_counted:
-            created_at = keys[key_hash].created_at if key_hash in keys and base.keys else None
-            is_new = created_at is None or created_at > base.observed_at - CLOCK_TOLERANCE
-            name = marker_targets.get(key_hash, usage.target if is_new else UNMANAGED_KEYS_TARGET)
+            name = marker_targets.get(key_hash, usage.target)
             increases[name] = spent + increases[name]
     return increases
 
@@ -257,7 +256,10 @@ def _index_targets_by_key(
 
 
 def compute_last_period(
-    length: PeriodLength, before: UsageSnapshot, after: UsageSnapshot
+    length: PeriodLength,
+    before: UsageSnapshot,
+    after: UsageSnapshot,
+    ledgers: Iterable[Ledger] = (),
 ) -> PeriodUsage:
     """Return each target's spending in the most recently completed week or month.
 
@@ -268,10 +270,16 @@ def compute_last_period(
         length: whether to compute a week or a month.
         before: a snapshot from before the end of the period.
         after: a snapshot from after the end of the period.
+        ledgers: the ledgers, which say on which side of the period's end a key was adopted.
     """
     ended_at = get_limit_period_start(length, after.observed_at)
     observed_before = min(before.observed_at, ended_at - timedelta.resolution)
     started_at = get_limit_period_start(length, observed_before)
+    unmanaged_keys = _find_unmanaged_in_period(before, ledgers, started_at, ended_at)
+    after = after.with_moved_keys(
+        dict.fromkeys(unmanaged_keys & after.keys.keys(), UNMANAGED_KEYS_TARGET)
+    )
+    before = before.with_adoptions({prefix: key.target for prefix, key in after.keys.items()})
     amounts: dict[str, SpendAmount] = {}
     for name in after.targets:
         if name not in before.targets and not before.keys:
@@ -285,13 +293,32 @@ def compute_last_period(
         if amount != SpendAmount():
             amounts[name] = amount
     unmanaged = amounts.pop(UNMANAGED_KEYS_TARGET, SpendAmount())
+    undercounted = after.find_undercounted_targets(started_at) - {UNMANAGED_KEYS_TARGET}
     return PeriodUsage(
         started_at,
         ended_at,
-        amounts,
+        dict.fromkeys(sorted(undercounted), SpendAmount()) | amounts,
         unmanaged,
-        after.find_undercounted_targets(started_at) & amounts.keys(),
+        undercounted,
     )
+
+
+def _find_unmanaged_in_period(
+    before: UsageSnapshot, ledgers: Iterable[Ledger], started_at: datetime, ended_at: datetime
+) -> set[str]:
+    """Return the hash prefixes of keys that were adopted since `before`, but not for this period."""
+    prefixes = set()
+    for ledger in ledgers if before.keys else ():
+        for key in (*ledger.list_tracked_keys(), *ledger.deleted):
+            previous = before.get_key_usage(key.hash)
+            if key.minted_by_us or (previous and previous.target != UNMANAGED_KEYS_TARGET):
+                continue
+            stored_at = key.published_at if isinstance(key, ServedKey) else ledger.first_seen
+            # Without a reading, an old key's whole past would seem to be this period's spending.
+            is_undated = previous is None and (key.minted_at or started_at) < started_at
+            if is_undated or max(ledger.first_seen, stored_at) >= ended_at:
+                prefixes.add(key.hash[:HASH_PREFIX_CHARS])
+    return prefixes
 
 
 def _compute_closed_period_spend(

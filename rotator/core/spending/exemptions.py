@@ -1,27 +1,61 @@
-"""The end of a customer's exemption from the spending limit.
+"""Exemptions from the spending limit: when they begin and end, and how they are described.
 
 A key that has already spent the limit when it is adopted keeps its own limit (`limit_kept`), so
 that the adoption rejects no request. An application's exemption lasts until the operator replaces
-the key. A customer could keep using that key forever, even after a rotation, so a customer's
-exemption ends as soon as the limit can be applied without rejecting a request.
+the key or confirms a limit. A customer could keep using that key forever, even after a rotation, so
+a customer's exemption ends as soon as the limit can be applied without rejecting a request.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection
 from dataclasses import dataclass, replace
+from math import inf
 from typing import ClassVar
 
-from rotator.core.keys.marker import parse_marker
-from rotator.core.ledger.model import Ledger, ServedKey, TrackedKey
+from rotator.core.formatting import format_limit, format_money
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.ledger.model import Ledger, ServedKey
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.limits import Budget, build_configured_budget, count_against_limit
-from rotator.core.target import Target
+from rotator.core.spending.adopted_keys import (
+    find_counted_exempt_keys,
+    iter_own_exempt_keys,
+)
+from rotator.core.spending.limits import (
+    Budget,
+    build_configured_budget,
+    count_against_limit,
+    has_spent_limit,
+    resolve_limit,
+)
+from rotator.core.target import KeySettings
 
 UNTIL_EXEMPTION_ENDS = "until a reset or a higher limit leaves the spending below the limit"
 """How messages say when a customer's exemption ends."""
+
+_CONFIRMED_LIMIT = "confirmed_limit"
+"""The entry of `Ledger.extensions` that `ConfirmLimit` writes."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConfirmLimit:
+    """Record that the operator wants a limit enforced on an exempt key.
+
+    Only a process whose configuration has that limit ends the exemption. Otherwise, a daemon that
+    is yet to be reloaded would enforce the previous limit, and cut the application off.
+    """
+
+    audit_name: ClassVar[str] = "confirm_limit"
+
+    key: str
+    settings: KeySettings
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with this confirmation in place of any other."""
+        entry = [self.key, self.settings.limit, self.settings.limit_reset]
+        return replace(ledger, extensions={**(ledger.extensions or {}), _CONFIRMED_LIMIT: entry})
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,60 +75,104 @@ class EndExemptions:
             replace(key, limit_kept=False) if key.hash in self.keys else key
             for key in ledger.retiring
         )
-        return replace(ledger, served=served, retiring=retiring)
+        extensions = dict(ledger.extensions or {})
+        extensions.pop(_CONFIRMED_LIMIT, None)
+        return replace(ledger, served=served, retiring=retiring, extensions=extensions or None)
 
 
-def is_exemption_temporary(target: Target, key: TrackedKey) -> bool:
-    """Return whether the ledger shows an exempt, adopted key that only this customer has had."""
-    if not key.limit_kept or key.minted_by_us or key.elsewhere:
+def needs_exemption(snapshot: Snapshot, served: ServedKey, key: IssuedKey) -> bool:
+    """Return whether a key that is being adopted keeps its own limit."""
+    if snapshot.target.is_customer and not served.borrowed and _has_stopped_working(snapshot, key):
         return False
-    is_borrowed = isinstance(key, ServedKey) and key.borrowed
-    return target.is_customer and target.key.limit is not None and not is_borrowed
+    return not served.minted_by_us and has_spent_limit(snapshot.target.key, key)
 
 
-def _iter_exempt_keys(snapshot: Snapshot) -> Iterator[str]:
-    """Yield the hashes of the working keys whose exemption is temporary."""
-    for key in snapshot.ledger.list_tracked_keys():
-        if not is_exemption_temporary(snapshot.target, key):
-            continue
-        observed = snapshot.find_key(key.hash)
-        # Once a borrowed key is old, only its marker shows that another installation owns it.
-        if observed is None or parse_marker(observed.name) is not None:
-            continue
-        is_shared = snapshot.served_by_peers.get(key.hash) or snapshot.known_refs.get(key.hash)
-        if snapshot.is_key_valid(key.hash) and not is_shared:
-            yield key.hash
+def _has_stopped_working(snapshot: Snapshot, key: IssuedKey) -> bool:
+    """Return whether a key is rejected for at least as long as the target's limit would reject it."""
+    reset = resolve_limit(snapshot.target.key, key).reset
+    is_exhausted = key.is_limit_exhausted and key.limit_reset in (None, reset)
+    return is_exhausted or find_invalid_reason(key, snapshot.earliest_now) is not None
+
+
+def _find_working_own_keys(snapshot: Snapshot) -> frozenset[str]:
+    keys = iter_own_exempt_keys(snapshot)
+    return frozenset(key.hash for key in keys if snapshot.is_key_valid(key.hash))
 
 
 def build_unenforced_budget(snapshot: Snapshot) -> Budget | None:
-    """Return a customer's budget including temporarily exempt keys, or None if no such key works."""
-    if not (keys := frozenset(_iter_exempt_keys(snapshot))):
+    """Return the budget with the true spending if the served key, or a customer's own, is exempt."""
+    keys = _find_working_own_keys(snapshot)
+    served = snapshot.served
+    if served is not None and served.limit_kept and snapshot.target.key.limit != inf:
+        keys |= {served.hash}
+    if not keys:
         return None
-    counted = replace(snapshot.observed_ledger, ledger=EndExemptions(keys).apply(snapshot.ledger))
+    inherit_from = snapshot.find_served_key() or (served.terms if served else None)
     return build_configured_budget(
-        replace(snapshot, observed_ledger=counted), snapshot.find_served_key()
+        snapshot, inherit_from, keys | find_counted_exempt_keys(snapshot)
     )
 
 
-def plan_exemption_end(snapshot: Snapshot) -> Plan | None:
-    """Plan to end a customer's exemption if all keys together have spent less than the limit.
-
-    `plan_limits` then applies the limit. The plan may first request lookups. Returns None during an
-    operator's request, and for a read-only command.
-    """
-    if snapshot.request is not None or not snapshot.may_read_values:
-        return None
-    budget = build_unenforced_budget(snapshot)
+def is_below_limit(snapshot: Snapshot, key_hashes: Collection[str]) -> bool:
+    """Return whether the limit can be applied to these exempt keys without rejecting a request."""
+    budget = build_configured_budget(snapshot, snapshot.find_served_key(), key_hashes)
     if budget is None or budget.is_exhausted():
-        return None
-    keys = frozenset(_iter_exempt_keys(snapshot))
+        return False
     # Just after a reset the budget is empty, but OpenRouter may still count the previous period.
-    for key in filter(None, map(snapshot.find_key, keys)):
-        spent = count_against_limit(budget.limit, key)
-        if spent is None or spent >= budget.limit_amount:
-            return None
+    keys = map(snapshot.find_key, key_hashes)
+    amounts = (count_against_limit(budget.limit, key) if key else None for key in keys)
+    return all(spent is not None and spent < budget.limit_amount for spent in amounts)
+
+
+def find_ending_exemptions(snapshot: Snapshot) -> frozenset[str]:
+    """Return the hashes of the keys whose exemption the next run ends."""
+    ledger = snapshot.ledger
+    served = ledger.served
+    if served is not None and served.limit_kept:
+        is_confirmed = ConfirmLimit(served.hash, snapshot.target.key).apply(ledger) == ledger
+        if is_confirmed:
+            return frozenset({served.hash})
+    counted = filter(None, map(snapshot.find_key, find_counted_exempt_keys(snapshot)))
+    if stopped := frozenset(key.hash for key in counted if _has_stopped_working(snapshot, key)):
+        return stopped
+    keys = _find_working_own_keys(snapshot)
+    return keys if keys and is_below_limit(snapshot, keys) else frozenset()
+
+
+def plan_exemption_end(snapshot: Snapshot) -> Plan | None:
+    """Plan to end the exemptions that are no longer needed. `plan_limits` then applies the limit.
+
+    The plan may first request lookups. Returns None for a read-only command. It also precedes a
+    requested rotation, so that the successor of a customer's exempt key always has a limit of 0.
+    """
+    if not snapshot.may_read_values or not (keys := find_ending_exemptions(snapshot)):
+        return None
     # The end is final, so it must not rest on a listing from before the adoption.
     tracked = (key.hash for key in snapshot.ledger.list_tracked_keys())
     if unread := [key_hash for key_hash in tracked if key_hash not in snapshot.lookups]:
         return Plan(Reason.LIMIT_DIFFERS, needs=tuple(map(NeedKeyLookup, unread)))
     return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(EndExemptions(keys)))
+
+
+def describe_exemption(snapshot: Snapshot) -> str:
+    """Say that the configured limit is not enforced yet and what enforces it, or return ""."""
+    target = snapshot.target
+    served = snapshot.served
+    if served is None or target.key.limit in (None, inf) or snapshot.ledger.paused:
+        return ""
+    if (budget := build_unenforced_budget(snapshot)) is None:
+        for key in snapshot.ledger.retiring:
+            if key.limit_kept and snapshot.is_key_valid(key.hash):
+                return f"The limit is not enforced on the old key {key.hash[:12]}, which can spend until it is disabled."
+        return ""
+    limit = format_limit(budget.limit_amount, budget.limit.reset)
+    spent = f" ({format_money(budget.reported_spent)} spent)" if budget.spent_by_key else ""
+    summary = f"The limit of {limit} is not enforced yet{spent}"
+    if find_ending_exemptions(snapshot):
+        return f"{summary}. The next `rotator run` enforces it."
+    if any(iter_own_exempt_keys(snapshot)):
+        return f"{summary}: the adopted key keeps its own limit {UNTIL_EXEMPTION_ENDS}."
+    advice = f"`rotator rotate {target.name}` to replace the key"
+    if not (target.is_customer or served.borrowed or served.elsewhere):
+        advice = f"`rotator add --name {target.name} --limit AMOUNT` with an amount above the spending, or {advice}"
+    return f"{summary}, so that the key in use is not cut off. To enforce it, run {advice}."

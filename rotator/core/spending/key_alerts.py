@@ -14,8 +14,9 @@ from rotator.core.keys.model import (
     get_limit_period_start,
 )
 from rotator.core.ledger.model import ServedKey
+from rotator.core.spending.adopted_keys import is_exemption_temporary
 from rotator.core.spending.anomalies import describe_key_anomaly
-from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS, is_exemption_temporary
+from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS
 from rotator.core.spending.limits import count_against_limit, resolve_limit
 from rotator.core.spending.thresholds import find_crossed_threshold, select_notified_threshold
 from rotator.core.target import LimitReset, Target
@@ -98,8 +99,9 @@ def build_exempt_key_alerts(
         _name_limit_period(limit, now): (
             f"{summary} until it is replaced. "
             f"`rotator rotate {target.name}` creates a new key that can spend up to "
-            f"{format_exact_money(limit.amount)} more{period} and is then rejected, so raise `limit` "
-            "first if the application needs more. The old key can still spend until it is disabled"
+            f"{format_exact_money(limit.amount)} more{period} and is then rejected. The old key can "
+            "still spend until it is disabled. If the application needs more, run "
+            f"`rotator add --name {target.name} --limit AMOUNT` with an amount above the spending"
         )
     }
 

@@ -14,8 +14,8 @@ With a lifetime limit, which never resets, a new key gets only what is left.
 Limits that rotator computes are rounded down to whole cents, so that OpenRouter has no reason to
 round them up. Configured and inherited limits are sent unchanged.
 
-Keys marked `limit_kept`, such as those from 0.1.0, keep their own limits, and their spending is
-not counted.
+Keys marked `limit_kept` keep their own limits (`exemptions`). Their spending is counted only if they
+are a customer's own (`adopted_keys`).
 
 If no limit is configured, the served key's own limit is reported (`get_effective_budget`), but
 rotator neither changes that limit nor disables a key for it.
@@ -23,7 +23,7 @@ rotator neither changes that limit nor disables a key for it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from decimal import ROUND_FLOOR, Decimal
 from math import fsum, inf
@@ -40,6 +40,7 @@ from rotator.core.ledger.model import KeyTerms, Ledger, RetiringKey, ServedKey, 
 from rotator.core.model.actions import NeedKeyLookup, Plan, SetKeyLimit
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.spending.adopted_keys import find_counted_exempt_keys
 from rotator.core.target import KeySettings, OverLimitAction
 
 _AMOUNT_DECIMALS = 9
@@ -197,23 +198,27 @@ def _get_uncounted_byok(limit: KeyLimit, spent: SpendingReading) -> float:
 
 
 def build_configured_budget(
-    snapshot: Snapshot, inherit_from: IssuedKey | KeyTerms | None
+    snapshot: Snapshot,
+    inherit_from: IssuedKey | KeyTerms | None,
+    counted: Collection[str] | None = None,
 ) -> Budget | None:
     """Return a target's budget, or None if its configuration sets no limit.
 
-    The result is also None if the target is no longer configured. Keys that keep their own limit,
-    and keys without a reading, are left out. A reading from before the current period, or from its
-    first `RESET_LAG`, counts as 0.
+    The result is also None if the target is no longer configured. Keys without a reading are left
+    out. A reading from before the current period, or from its first `RESET_LAG`, counts as 0.
 
     Args:
         inherit_from: the key, or its recorded terms, that supplies the limit's period and BYOK
             setting if the configuration omits them.
+        counted: the hashes of the exempt keys to include, by default a customer's own.
     """
     settings = snapshot.target.key
     ledger = snapshot.ledger
     now = snapshot.earliest_now
     if settings.limit is None or not snapshot.target.is_configured:
         return None
+    if counted is None:
+        counted = find_counted_exempt_keys(snapshot)
     limit = resolve_limit(settings, inherit_from)
     # A reading from just after a reset may still show the previous period's spending.
     reliable_from = get_limit_period_start(limit.reset, now) + RESET_LAG
@@ -224,7 +229,7 @@ def build_configured_budget(
     keys = (
         (key, ledger.subtract_recorded_spending(key.hash, get_key_spending(snapshot, key)))
         for key in ledger.list_tracked_keys()
-        if not key.limit_kept
+        if not key.limit_kept or key.hash in counted
     )
     readings = {key.hash: reading for key, reading in keys if reading is not None}
     spent = {key_hash: since_reset(reading) for key_hash, reading in readings.items()}
@@ -256,7 +261,7 @@ def request_budget_lookups(snapshot: Snapshot, old: IssuedKey | None) -> tuple[N
         return ()
     if budget.limit.reset is None or old.limit >= budget.limit_amount:
         return ()
-    key_hashes = (key.hash for key in snapshot.ledger.list_tracked_keys() if not key.limit_kept)
+    key_hashes = (key.hash for key in snapshot.ledger.list_tracked_keys())
     return tuple(
         NeedKeyLookup(key_hash) for key_hash in key_hashes if snapshot.find_lookup(key_hash) is None
     )
@@ -310,11 +315,15 @@ def has_spent_limit(settings: KeySettings, key: IssuedKey) -> bool:
 
 
 def get_enforced_budget(snapshot: Snapshot) -> Budget | None:
-    """Return the configured budget, or None if there is none or the served key is exempt."""
+    """Return the configured budget, or None if there is none or the served key is exempt.
+
+    This budget lowers limits and disables keys. It omits all exempt keys, because a 0.8.0 daemon
+    does, and would undo each change.
+    """
     served = snapshot.ledger.served
     if served is not None and served.limit_kept:
         return None
-    return build_configured_budget(snapshot, snapshot.find_served_key())
+    return build_configured_budget(snapshot, snapshot.find_served_key(), counted=())
 
 
 def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
@@ -353,7 +362,7 @@ def get_effective_budget(snapshot: Snapshot) -> Budget | None:
     if not snapshot.target.is_configured or snapshot.observed_ledger.ledger is None:
         return None
     if has_configured_limit(snapshot):
-        return get_enforced_budget(snapshot)
+        return build_configured_budget(snapshot, snapshot.find_served_key())
     return build_served_key_budget(snapshot)
 
 
@@ -413,6 +422,8 @@ def plan_limits(snapshot: Snapshot) -> Plan | None:
         limit = budget.compute_key_limit(key)
         if limit.matches_key(key):
             continue
+        if key.limit == 0 and find_counted_exempt_keys(snapshot):
+            continue  # An exempt key has spent the limit. Otherwise its exemption would have ended.
         reason = Reason.LIMIT_SPENT if budget.is_exhausted() else Reason.LIMIT_DIFFERS
         missing_lookups = tuple(
             NeedKeyLookup(key_hash) for key_hash, lookup in lookups.items() if lookup is None

@@ -21,7 +21,7 @@ from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding, NeedKeyLookup, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.exemptions import build_unenforced_budget
+from rotator.core.spending.exemptions import build_unenforced_budget, describe_exemption
 from rotator.core.spending.limits import (
     Budget,
     build_served_key_budget,
@@ -49,8 +49,7 @@ class BudgetUsage:
         resets_at: when the limit next resets, or None if it never does.
         uncounted_byok: BYOK spending since the last reset that the limit does not count.
         is_exhausted: whether the limit is reached, which it can be with less than a cent left.
-        is_enforced: False while a customer's adopted key is exempt from the limit. Its spending is
-            included, but does not reduce `remaining`.
+        exemption: says that a key is exempt from the limit and what ends that, or is "".
     """
 
     spent_this_month: float = 0.0
@@ -61,7 +60,7 @@ class BudgetUsage:
     resets_at: datetime | None = None
     uncounted_byok: float = 0.0
     is_exhausted: bool = False
-    is_enforced: bool = True
+    exemption: str = ""
 
     @property
     def spent_fraction(self) -> float:
@@ -78,7 +77,9 @@ class BudgetUsage:
         """What the customer may see of the limit, or None if there is no limit."""
         if self.limit is None:
             return None
-        return Allowance(self.spent_against_limit, self.limit, self.resets_at)
+        return Allowance(
+            self.spent_against_limit, self.limit, self.resets_at, exemption=self.exemption
+        )
 
 
 def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
@@ -94,8 +95,7 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
         remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))
     if budget is not None:
         remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
-    unenforced = build_unenforced_budget(snapshot)
-    budget = unenforced or budget
+    budget = build_unenforced_budget(snapshot) or budget
     if budget is None or budget.limit_amount == inf:
         return BudgetUsage(remaining=remaining)
     reset = budget.limit.reset
@@ -107,7 +107,7 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
         resets_at=get_limit_period_end(reset, snapshot.earliest_now),
         uncounted_byok=budget.uncounted_byok,
         is_exhausted=budget.is_exhausted(),
-        is_enforced=unenforced is None,
+        exemption=describe_exemption(snapshot),
     )
 
 

@@ -13,7 +13,7 @@ from typing import Any, Literal
 from rotator.core.formatting import format_timestamp
 from rotator.core.keys.model import RESET_LAG, SpendCounters, get_limit_period_start
 from rotator.core.ledger.model import Ledger, SpendingReading
-from rotator.core.spending.usage_codec import pack_reading, unpack_reading
+from rotator.core.spending.usage_codec import pack_reading, round_reading, unpack_reading
 
 PeriodLength = Literal["weekly", "monthly"]
 ZERO_SPEND = SpendCounters(0.0, 0.0, 0.0, 0.0)
@@ -59,7 +59,7 @@ class PeriodUsage:
     Attributes:
         started_at: the start of the first day that is counted.
         ended_at: the end of the period.
-        targets: the spending by target. Targets that spent nothing are omitted.
+        targets: the spending by target. Targets that certainly spent nothing are omitted.
         unmanaged_keys: the spending of keys that belong to no target.
         undercounted_targets: targets whose figure is a lower bound, because one of their keys was
             deleted before its final spending was read.
@@ -107,11 +107,13 @@ class Allowance:
         spent: the spending in the limit's current period, in US dollars.
         limit: the limit in US dollars.
         resets_at: when the limit next resets, or None if it never does.
+        exemption: for the operator, why the limit is not enforced, or "". It is not in the JSON form.
     """
 
     spent: float
     limit: float
     resets_at: datetime | None
+    exemption: str = field(default="", kw_only=True)
 
     @property
     def spent_fraction(self) -> float | None:
@@ -230,6 +232,32 @@ class UsageSnapshot:
         }
         return replace(self, targets=targets, keys=keys)
 
+    def with_adoptions(self, owners: Mapping[str, str]) -> UsageSnapshot:
+        """Return a copy in which the unmanaged keys among `owners` count for those targets."""
+        return self.with_moved_keys(
+            {
+                prefix: name
+                for prefix, name in owners.items()
+                if prefix in self.keys and self.keys[prefix].target == UNMANAGED_KEYS_TARGET != name
+            }
+        )
+
+    def with_moved_keys(self, owners: Mapping[str, str]) -> UsageSnapshot:
+        """Return a copy in which some keys, by hash prefix, take their spending to other targets."""
+        if not owners:
+            return self
+        keys = dict(self.keys)
+        targets = dict(self.targets)
+        zero = SpendingReading(self.observed_at, ZERO_SPEND, ZERO_SPEND)
+        for prefix, name in owners.items():
+            key = keys[prefix]
+            spent = key.spent + zero
+            rest = targets.get(key.target, zero) + zero - spent
+            targets[key.target] = zero.fieldwise_max(round_reading(rest))
+            targets[name] = targets.get(name, zero) + spent
+            keys[prefix] = replace(key, target=name)
+        return replace(self, targets=targets, keys=keys)
+
     def merge(self, other: UsageSnapshot) -> UsageSnapshot:
         """Merge in another process's snapshot, keeping the higher reading of each key.
 
@@ -240,8 +268,11 @@ class UsageSnapshot:
         """
         if not self.keys or not other.keys:
             return self if self.keys else other
-        keys = dict(self.keys)
-        targets = dict(self.targets)
+        # Only one process may have seen an adoption, whose spending must move exactly once.
+        adopted = self.with_adoptions({prefix: key.target for prefix, key in other.keys.items()})
+        other = other.with_adoptions({prefix: key.target for prefix, key in self.keys.items()})
+        keys = dict(adopted.keys)
+        targets = dict(adopted.targets)
         at = max(self.observed_at, other.observed_at)
         retention_start = get_retention_start(self.observed_at)
         for hash_prefix, theirs in other.keys.items():

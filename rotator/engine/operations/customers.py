@@ -10,12 +10,11 @@ from rotator.core.ledger import edits
 from rotator.core.model.actions import NeedKeyListing, NeedKeyLookup, ObservationNeed
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
-from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.spending.adopted_keys import is_exemption_temporary
 from rotator.core.spending.exemptions import (
-    UNTIL_EXEMPTION_ENDS,
-    build_unenforced_budget,
-    is_exemption_temporary,
+    describe_exemption,
+    find_ending_exemptions,
 )
 from rotator.core.spending.thresholds import describe_exhausted_limit
 from rotator.core.target import AccessState, OverLimitAction
@@ -61,20 +60,12 @@ def apply_customer_settings(operation: Operation) -> Outcome:
     if is_exempt or target.key.over_limit is OverLimitAction.DISABLE:
         needs = (NeedKeyListing(),)
     satisfy_needs(context, observation, needs)
-    detail = _describe_limit(observation.snapshot)
+    snapshot = observation.snapshot
+    exemption = "" if find_ending_exemptions(snapshot) else describe_exemption(snapshot)
     result = check(reconcile(context, target, observation=observation))
     outcome = run_until(operation, None, check) if result is None else result
-    return replace(outcome, detail=outcome.detail or detail)
-
-
-def _describe_limit(snapshot: Snapshot) -> str:
-    """Return a note if the limit is already spent or does not apply to a key, and otherwise ""."""
-    if (unenforced := build_unenforced_budget(snapshot)) is not None:
-        stays_exempt = unenforced.is_exhausted()
-        return f"the adopted key keeps its own limit {UNTIL_EXEMPTION_ENDS}" if stays_exempt else ""
-    if snapshot.served is not None and snapshot.served.limit_kept:
-        return f"the limit applies from the next key: run `rotator rotate {snapshot.target.name}` to apply it now"
-    return describe_exhausted_limit(snapshot)
+    details = filter(None, (exemption, outcome.detail or describe_exhausted_limit(snapshot)))
+    return replace(outcome, detail=" ".join(details))
 
 
 def resume_customer(operation: Operation, sibling_targets: Iterable[str] = ()) -> Outcome:

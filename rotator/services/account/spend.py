@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Literal
@@ -20,8 +21,10 @@ from rotator.core.spending.usage import (
     format_period_name,
 )
 from rotator.core.target import parse_customer_ref
+from rotator.engine.observation.former_names import find_current_names
 from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.engine.usage import collect_current_usage
+from rotator.errors import ServiceError
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
 from rotator.services.common.connection import Caller, open_runtime
@@ -168,7 +171,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
         if period is None or period == format_period_name("monthly", now):
             report = _compute_current_month(runtime, request, now, is_requested, caller.warn)
         else:
-            report = _read_closed_period(runtime, period, is_requested)
+            report = _read_closed_period(runtime, period, is_requested, caller.warn)
     rows = _merge_rows_by_name(replace(row, name=row_name(row.name)) for row in report.rows)
     reported = {row.name for row in rows} | {row_name(name) for name in report.missing}
     if unreported := requested - reported - {config_entry_name(name) for name in reported}:
@@ -250,7 +253,7 @@ def _monthly_amount(spending: SpendingReading) -> SpendAmount:
 
 
 def _read_closed_period(
-    runtime: Runtime, period: str, is_requested: Callable[[str], bool]
+    runtime: Runtime, period: str, is_requested: Callable[[str], bool], warn: Callable[[str], None]
 ) -> SpendReport:
     """Read the report that was stored at the end of a week or month.
 
@@ -265,10 +268,22 @@ def _read_closed_period(
         raise NoSpendReportError(
             f"there is no spend report for {period}: the period is not over, or rotator was not running when it ended"
         )
+    current_names: dict[str, str] = {}
+    if omitted := [target for target in usage.targets if not is_requested(target)]:
+        with suppress(ServiceError):  # The report itself needs no ledger.
+            context, _ = runtime.load_targets(runtime.context())
+            current_names = find_current_names(context, omitted)
+    former_names = {former: name for former, name in current_names.items() if is_requested(name)}
+    for former, name in former_names.items():
+        warn(f"the report for {period} has {name} under its former name {former}")
     rows = [
-        SpendRow(target, amount, is_lower_bound=target in usage.undercounted_targets)
+        SpendRow(
+            former_names.get(target, target),
+            amount,
+            is_lower_bound=target in usage.undercounted_targets,
+        )
         for target, amount in usage.targets.items()
-        if is_requested(target)
+        if is_requested(target) or target in former_names
     ]
     return SpendReport(
         period, usage.started_at, usage.ended_at, rows, other_keys=usage.unmanaged_keys

@@ -159,6 +159,10 @@ class TargetPlan:
         file_moves: the files that are gone, each with the one of `new_files` that replaces it.
         hook_moves: the hooks that follow `file_moves`. They are changed before `hook` is.
         other_hooks: a description of each other hook that runs for the target's new keys.
+        other_files: the target's files that the request does not name.
+        requests_limit: whether the request has an amount for this target, even the current amount.
+        confirms_limit: whether that amount ends the served key's exemption.
+        is_exempt: whether the limit is not enforced on the served key afterwards.
         removes_limit: whether the target's keys lose their limit now.
         unsets_limit: whether the limit is also deleted from the configuration.
         imported_key: the hash of a key that is copied into the store, and becomes the served key.
@@ -184,6 +188,10 @@ class TargetPlan:
     other_hooks: tuple[str, ...] = ()
     period: PeriodChange | None = None
     limit: LimitChange | None = None
+    other_files: tuple[str, ...] = ()
+    requests_limit: bool = False
+    confirms_limit: bool = False
+    is_exempt: bool = False
     removes_limit: bool = False
     unsets_limit: bool = False
     imported_key: str | None = None
@@ -212,7 +220,7 @@ class TargetPlan:
     def has_work(self) -> bool:
         """Whether anything changes at all."""
         changes = (self.adopts, self.creates_key, self.delivers, self.removes_limit)
-        return self.changes_config or any(changes)
+        return self.changes_config or self.confirms_limit or any(changes)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,19 @@ from rotator.config.editor import read_policy_names, read_target_policies
 from rotator.config.load import find_setting_warnings
 from rotator.config.targets import DEFAULT_POLICY_NAME
 from rotator.core.formatting import format_configured_limit
-from rotator.core.spending.limits import has_spent_limit
+from rotator.core.keys.installation import Installation
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.model import Ledger
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.limit_preview import preview_served_key
+from rotator.core.spending.exemptions import (
+    describe_exemption,
+    find_ending_exemptions,
+    is_below_limit,
+)
+from rotator.core.spending.limits import build_configured_budget
 from rotator.core.target import NEVER_RESETS, KeySettings, Target
+from rotator.services.add.key_files import find_same_file
 from rotator.services.add.model import (
     AddPlan,
     AddRefusedError,
@@ -23,6 +34,7 @@ from rotator.services.add.model import (
     TargetPlan,
 )
 from rotator.services.add.plan import find_free_name
+from rotator.services.common.clock import current_time
 
 _DEFAULT_LIMIT_RESET = "monthly"
 """For a target without any limit. A lifetime limit would one day stop the application for good."""
@@ -58,7 +70,11 @@ def plan_settings(plan: AddPlan, request: AddRequest, config: Config, text: str)
         if request.limit == inf:
             limited = _plan_limit_removal(target, settings)
         else:
-            limited = replace(target, limit=_plan_limit(request, target, settings))
+            limited = replace(
+                target,
+                limit=_plan_limit(request, target, settings),
+                requests_limit=request.limit is not None,
+            )
         targets.append(replace(limited, period=period))
     return replace(plan, targets=tuple(targets))
 
@@ -117,28 +133,78 @@ def _plan_limit(request: AddRequest, plan: TargetPlan, current: KeySettings) -> 
 
 def list_settings_warnings(plan: AddPlan, edited: Config, text: str) -> Iterator[str]:
     """Yield a warning for each new setting that is valid, but is probably not intended."""
-    settings = {target.name: target.key for target in edited.targets}
     for target in plan.targets:
         if target.period is not None:
             path = ("policy", target.period.policy, "every")
             yield from find_setting_warnings(text, edited.source, path)
         limit = target.limit
-        key = target.key
         if limit is not None and limit.amount == 0:
             yield (
                 "the limit is $0. If that is not intended, write the amount without a dollar sign, "
                 "because a shell turns $50 into 0"
             )
-        if limit is None or key is None:
-            continue
-        if limit.reset == NEVER_RESETS and key.limit is not None and key.limit < limit.amount:
-            yield (
-                "rotator raises a lifetime limit only if it knows all past spending: if the key of "
-                f"{target.name} keeps its lower limit, also raise that limit at OpenRouter"
+
+
+def add_effects(
+    plan: AddPlan,
+    edited: Config,
+    ledgers: Mapping[str, Ledger | None],
+    keys: Mapping[str, IssuedKey],
+    installation: Installation | None,
+) -> AddPlan:
+    """Return the plan with the other files that it affects, and with the effect of each limit."""
+    configured = {target.name: target for target in edited.targets}
+    targets = []
+    warnings = list(plan.warnings)
+    for planned in plan.targets:
+        target = configured[planned.name]
+        named = [match.file for match in planned.matches]
+        files = (
+            file
+            for file in (*target.files, *target.imported_from)
+            if not find_same_file(file, named)
+        )
+        result = replace(planned, other_files=tuple(files))
+        if planned.key is not None:
+            snapshot = preview_served_key(
+                target,
+                ledgers.get(target.name),
+                planned.key,
+                keys=keys,
+                installation=installation.id if installation else "",
+                now=current_time(),
             )
-        if has_spent_limit(settings[target.name], key):
-            yield (
-                f"{target.name} has already reached {format_configured_limit(settings[target.name])}"
-                ", so OpenRouter may reject its paid requests: to prevent that, choose a higher "
-                "--limit"
-            )
+            result = _plan_exemption(result, snapshot)
+            warnings += _list_limit_warnings(result, snapshot, planned.key)
+        targets.append(result)
+    return replace(plan, targets=tuple(targets), warnings=tuple(warnings))
+
+
+def _plan_exemption(plan: TargetPlan, snapshot: Snapshot) -> TargetPlan:
+    """Return the plan with whether an exempt key stays exempt."""
+    served = snapshot.served
+    if plan.creates_key or not (served and served.limit_kept) or find_ending_exemptions(snapshot):
+        return plan
+    is_own = not (served.borrowed or served.elsewhere)
+    confirms = plan.requests_limit and is_own and is_below_limit(snapshot, {served.hash})
+    return replace(plan, confirms_limit=confirms, is_exempt=not confirms)
+
+
+def _list_limit_warnings(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -> Iterator[str]:
+    """Yield a warning if the application can spend more than the limit says, or less."""
+    if plan.is_exempt and (exemption := describe_exemption(snapshot)):
+        yield f"{plan.name}: {exemption}"
+        return
+    budget = build_configured_budget(snapshot, key, counted={key.hash})
+    if budget is None or plan.limit is None:
+        return
+    if budget.is_exhausted():
+        yield (
+            f"{plan.name} has already reached {format_configured_limit(snapshot.target.key)}, so "
+            "OpenRouter will reject its paid requests: to prevent that, choose a higher --limit"
+        )
+    elif not budget.is_spending_known() and budget.compute_key_limit(key) != budget.limit:
+        yield (
+            "rotator raises a lifetime limit only if it knows all past spending, so the key of "
+            f"{plan.name} keeps its lower limit: also raise that limit at OpenRouter"
+        )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from rotator.config import Config, parsers
@@ -13,9 +14,11 @@ from rotator.core.keys.discovery import KeyLocation, propose_targets, slugify
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.model import Ledger
 from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
+from rotator.engine.observation.ledgers import observe_ledger
 from rotator.errors import RejectedError, UnauthorizedError, UnreadableSecretError
 from rotator.services.add.config_edit import apply_plan
 from rotator.services.add.config_file import (
@@ -33,6 +36,7 @@ from rotator.services.add.model import (
 )
 from rotator.services.add.plan import find_free_name
 from rotator.services.add.settings import (
+    add_effects,
     list_settings_warnings,
     plan_settings,
     require_named_target,
@@ -44,8 +48,10 @@ from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 
-_Findings = tuple[list[KeyLocation], Mapping[str, IssuedKey], Installation | None]
-"""The fields that have keys, the account's keys by hash, and the installation."""
+_Findings = tuple[
+    list[KeyLocation], Mapping[str, IssuedKey], Installation | None, Mapping[str, Ledger | None]
+]
+"""The fields that have keys, the account's keys, the installation, and the secrets' ledgers."""
 
 _ACCESS_ERRORS = (RejectedError, UnauthorizedError, UnreadableSecretError)
 
@@ -79,7 +85,11 @@ def add_vault_secrets(
     plan = plan_settings(plan, request, config, text)
     result, edited = apply_plan(plan, config, text)
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result, edited)))
+    _, keys, installation, ledgers = findings
+    plan = add_effects(plan, result, ledgers, keys, installation)
     if not plan.has_work:
+        for warning in plan.warnings:
+            caller.warn(warning)
         return plan
     removals = tuple(target for target in plan.targets if target.removes_limit)
     if new := [target.name for target in removals if target.origin is TargetOrigin.NEW]:
@@ -92,6 +102,8 @@ def add_vault_secrets(
     with lock_config(request.config_file, caller.warn):
         if removals:
             prepare_targets(AddPlan(removals), {}, request.network.override(config), caller)
+        if confirmed := tuple(target for target in plan.targets if target.confirms_limit):
+            prepare_targets(AddPlan(confirmed), {}, request.network.override(result), caller)
         try:
             if edited != text:
                 write_config(request.config_file, edited, text)
@@ -161,12 +173,16 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
             for path, secret in secrets.items()
             for location in find_keys_in_secret(path, secret, keys)
         ]
-        return locations, keys, read_installation(runtime.ledgers)
+        ledgers = {}
+        for target in (target for target in config.targets if target.secret.path in paths):
+            with suppress(RejectedError):  # The policy may not cover a new target yet.
+                ledgers[target.name] = observe_ledger(runtime.ledgers, target.name).ledger
+        return locations, keys, read_installation(runtime.ledgers), ledgers
 
 
 def _plan_named(target: Target, findings: _Findings) -> AddPlan:
     """Return a plan that has only an existing target, with the key that it serves."""
-    locations, keys, _ = findings
+    locations, keys, *_ = findings
     served = (keys.get(entry.key_hash) for entry in locations if entry.field == target.secret.field)
     key = next(served, None)
     return AddPlan((TargetPlan(target.name, target.secret, TargetOrigin.CONFIGURATION, key=key),))
@@ -175,7 +191,7 @@ def _plan_named(target: Target, findings: _Findings) -> AddPlan:
 def _plan_targets(
     request: AddRequest, config: Config, paths: Sequence[str], findings: _Findings
 ) -> AddPlan:
-    locations, keys, installation = findings
+    locations, keys, installation, _ = findings
     configured = {target.secret: target.name for target in config.targets}
     names = {*configured.values(), *(group.name for group in config.groups)}
     plans = []

@@ -25,7 +25,9 @@ from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
 from rotator.core.scheduling.durations import format_duration
+from rotator.core.spending.exemptions import ConfirmLimit
 from rotator.core.target import Target
+from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.context import Context
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.deliver import deliver_key
@@ -34,6 +36,7 @@ from rotator.engine.operations.first_key import (
     forgetting_unreplaced_key,
     record_replaced_key,
 )
+from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.remove_limit import remove_limit
 from rotator.engine.storage.delivery_records import record_kept_keys
@@ -58,6 +61,7 @@ from rotator.services.add.model import (
 from rotator.services.add.ownership import Inventory
 from rotator.services.add.plan import PlanInput, plan_add
 from rotator.services.add.settings import (
+    add_effects,
     list_settings_warnings,
     plan_settings,
     require_named_target,
@@ -221,6 +225,8 @@ def _propose(
             ensure_replaceable(request.config_file)
     config, edited = apply_plan(plan, setup.config, apply_network_changes(plan, setup.text))
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, config, edited)))
+    ledgers = {name: stored.ledger for name, stored in setup.store.targets.items()}
+    plan = add_effects(plan, config, ledgers, inventory.keys, setup.store.installation)
     settings = {target.name: target for target in config.targets}
     targets = tuple(
         replace(
@@ -307,7 +313,7 @@ def prepare_targets(
     caller: Caller,
     report_new_key: Callable[[Outcome], None] = lambda _: None,
 ) -> None:
-    """Give each target its ledger and its served key, and remove limits. No hook runs."""
+    """Give each target its ledger and its served key, and change limits. No hook runs."""
     plans = {plan.name: plan for plan in add_plan.targets if plan.has_work}
     with open_runtime(config, Mode.ADD, caller) as runtime:
         context = runtime.context()
@@ -338,6 +344,8 @@ def prepare_targets(
                 report_new_key(_create_first_key(operation, plan))
             if plan.removes_limit:
                 _remove_limit(operation)
+            if plan.confirms_limit:
+                _confirm_limit(operation, plan)
             if plan.origin is TargetOrigin.STORE:
                 record_kept_keys(context, target, frozenset())
 
@@ -359,6 +367,17 @@ def _remove_limit(operation: Operation) -> None:
         remove_limit(operation)
     except RotatorError as error:
         raise AddFailedError(f"cannot remove the limit of {operation.name}: {error}") from None
+
+
+def _confirm_limit(operation: Operation, plan: TargetPlan) -> None:
+    assert plan.key is not None
+    target = operation.target
+    try:
+        edit_ledger(operation.context, target, ConfirmLimit(plan.key.hash, target.key))
+    except ActionFailedError:
+        raise AddFailedError(
+            f"cannot confirm the limit, because another process keeps changing {plan.name}"
+        ) from None
 
 
 def _format_audit_detail(plan: TargetPlan) -> str:

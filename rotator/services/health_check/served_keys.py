@@ -265,6 +265,8 @@ def _check_named_targets(
                     "to give it a key again, set `key.ends` to a later day, or remove that setting"
                 )
             yield _build_warning(detail, hint)
+        elif usage is not None and usage.exemption and usage.remaining:
+            yield _build_warning(f"{name} has a key that is exempt from its limit", usage.exemption)
         elif usage is not None and not usage.remaining:
             detail = f"{name} has spent its limit"
             if usage.limit is not None:

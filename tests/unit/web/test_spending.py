@@ -157,3 +157,10 @@ def test_a_large_account_has_a_small_page_that_shows_a_runaway_on_its_first_day(
     page = render(with_keys(keys, activity=activity), "table=1")
     assert len(page.source.encode()) < 200_000
     assert page.all("li", "spender")[-1].text.startswith("runaway")
+
+
+def test_a_limit_that_is_not_enforced_is_shown_with_the_command_that_enforces_it():
+    usage = BudgetUsage(460, 460, 50, "monthly", exemption="Run `rotator rotate app`.")
+    row = render({"budget_usage": {"app": usage}}).one("li", "spender")
+    assert "920% of $50" in row.text
+    assert "Run rotator rotate app" in row.text

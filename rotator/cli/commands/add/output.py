@@ -65,7 +65,7 @@ def print_vault_preview(plan: AddPlan) -> None:
         echo(_HEADINGS[target.origin].format(target.name))
         secret = f"{target.secret.path}, field {target.secret.field}"
         print_rows((("Secret", secret), *_list_key_rows(target), *_list_setting_rows(target)))
-        if not target.removes_limit:
+        if not (target.removes_limit or target.confirms_limit):
             print_rows((("Now", "changes only the configuration"),))
         echo()
     for warning in plan.warnings:
@@ -149,8 +149,18 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
         yield "Limit", "none: removed from its keys now, so its spending is unlimited"
     if (limit := target.limit) is not None:
         yield "Limit", f"{format_limit(limit.amount, limit.reset)}, for all its keys together"
-        if not target.creates_key:
+        if target.is_exempt:
+            yield "", "not enforced yet"
+        elif not target.creates_key:
             yield "", "applies from the next run at the latest"
+    elif target.confirms_limit:
+        yield "Limit", "unchanged, and enforced from the next run"
+    if target.has_work:
+        for file in target.other_files:
+            yield (
+                "Affects",
+                f"{file}, which has the same key, period and limit" if target.matches else file,
+            )
 
 
 def _list_key_rows(target: TargetPlan) -> Iterator[Row]:
@@ -265,7 +275,8 @@ def _list_next_steps(result: AddResult) -> Iterator[tuple[tuple[str, ...], str]]
                 yield ("deliver", target.name), _describe_delivery_test(target)
     if _is_daemon_running(result):
         return
-    if any(target.limit and not target.creates_key for target in targets):
+    limited = (target for target in targets if target.limit or target.confirms_limit)
+    if any(not (target.creates_key or target.is_exempt) for target in limited):
         yield ("run", "--once"), "apply the limit now"
     if any(target.unsets_limit and target.key and target.key.disabled for target in targets):
         yield ("run", "--once"), "enable the key, if its limit disabled it"

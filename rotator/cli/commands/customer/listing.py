@@ -132,7 +132,7 @@ def _format_remaining(customer: ListedCustomer) -> str:
         return f"see {customer.served_by}"
     if usage is None:
         return "?"
-    if not usage.is_enforced:
+    if usage.exemption:
         return "limit not enforced yet"
     if usage.remaining:
         return "no limit" if usage.remaining == inf else format_money(usage.remaining)

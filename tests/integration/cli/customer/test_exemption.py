@@ -71,3 +71,13 @@ def test_the_notification_does_not_advise_a_rotation_that_would_not_help(stand, 
     (notification,) = receiver.messages
     assert "keeps its own limit until a reset" in notification["message"]
     assert "rotator rotate" not in notification["message"]
+
+
+def test_spending_counts_after_the_exempt_key_is_deleted_in_the_console(stand, key):
+    stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", hash_of(key))
+    run(stand, "customer", "add", "other")
+    for _ in range(3):
+        run(stand, "run", "--once", code=None)
+    (successor,) = (record for record in stand.issued().values() if "acme" in record["name"])
+    assert successor["limit"] == 0
+    assert stand.document("spend", "acme")["spending"][0]["allowance"]["spent"] == 60

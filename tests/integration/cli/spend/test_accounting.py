@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.spending import accounting, usage
+from rotator.core.spending import usage
 from tests.integration.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
 from tests.support.customers import GROUP, key_of
 from tests.support.stand import FIELD, Stand, eventually
@@ -80,8 +80,7 @@ def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_
 def test_the_report_says_at_least_if_a_key_was_deleted_before_its_usage_was_read(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (accounting, usage):
-        monkeypatch.setattr(module, "CLOCK_TOLERANCE", timedelta())
+    monkeypatch.setattr(usage, "CLOCK_TOLERANCE", timedelta())
     stand.call("run", "--once")
     key = stand.served()
     stand.sandbox.account.spend(key, 7.0)
@@ -161,21 +160,21 @@ def test_a_target_that_left_a_shared_key_is_not_charged_for_its_later_spending(
     assert search["allowance"]["spent"] == 5.0
 
 
-def test_spending_from_before_a_key_was_adopted_counts_under_other_keys(stand: Stand) -> None:
+def test_spending_from_before_a_key_was_adopted_moves_to_the_target(stand: Stand) -> None:
     stand.write()
     value = stand.make_key("old demo")
     old = next(h for h, key in stand.issued().items() if key["name"] == "old demo")
     stand.sandbox.account.spend(old, 300.0)
     stand.call("run", "--once")
+    assert "Other keys of the account spent $300." in stand.call("spend").stdout
     stand.put(value)
     stand.call("run", "--once")
     stand.sandbox.account.spend(old, 1.5)
     report = stand.document("spend")
     assert [(entry["name"], entry["spent"]) for entry in report["spending"]] == [
-        ("billing-api", 1.5)
+        ("billing-api", 301.5)
     ]
-    assert report["other_keys"] == {"spent": 300.0, "byok": 0.0}
-    assert "Other keys of the account spent $300." in stand.call("spend").stdout
+    assert report["other_keys"] == {"spent": 0.0, "byok": 0.0}
 
 
 def test_json_and_csv_have_six_decimals_and_cents_are_rounded_once(stand: Stand) -> None:

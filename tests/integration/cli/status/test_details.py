@@ -80,11 +80,8 @@ def test_a_management_key_that_cannot_be_read_is_not_blamed_on_openrouter(stand:
 
 def test_a_key_from_release_1_is_shown_as_keeping_its_limit() -> None:
     for kept in (True, False):
-        observed = snapshot(ledger(served=served(limit_kept=kept)))
-        assert (
-            "limit"
-            in dict(_detail_lines(build_target_status(observed, plan_target(observed)), NOW))
-        ) is kept
+        lines = shown(KeySettings(limit=50.0), limit_kept=kept)
+        assert ("not enforced yet" in lines.get("note", "")) is kept
 
 
 def shown(key: KeySettings, **changes: Any) -> dict[str, str]:

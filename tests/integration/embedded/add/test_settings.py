@@ -84,7 +84,7 @@ def test_only_the_named_target_of_a_file_changes(user):
 def test_a_limit_that_is_already_spent_and_a_very_short_period_are_pointed_out(user):
     user.account.spend(user.hash(user.key), 3.0)
     output = user.add(".env", "--limit", "2", "--every", "1m")
-    assert "has already reached $2/month" in output
+    assert "$2/month is not enforced yet ($3 spent)" in output
     assert "policy.billing.every" in output
 
 

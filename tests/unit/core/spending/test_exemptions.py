@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from rotator.core.keys.marker import KeyMarker
+from rotator.core.ledger.model import KeyTerms
 from rotator.core.model.actions import NeedKeyLookup, UpdateLedger
 from rotator.core.model.snapshot import KeyLookupResult
 from rotator.core.spending.exemptions import EndExemptions, plan_exemption_end
@@ -30,15 +31,21 @@ def with_served_key(spent=5.0, *, borrowed=False, elsewhere=(), **fields):
     return observe(key(A, spent, 500.0, name="tenant"), stored=stored, **fields)
 
 
-def with_old_key(spent=5.0, name="tenant", **fields):
+def with_old_key(spent=5.0, name="tenant", granted=0.0, **fields):
     old = key(B, spent, 500.0, name=name, **fields)
-    return observe(key(A, 10.0), old, stored=ledger(retiring=(retiring(B, **EXEMPT),)))
+    new = served(terms=KeyTerms(granted, "monthly", False, None))
+    return observe(key(A, 10.0), old, stored=ledger(served=new, retiring=(retiring(B, **EXEMPT),)))
 
 
 def test_the_exemption_of_a_served_or_old_key_ends_below_the_limit():
     for snapshot, exempt in ((with_served_key(), A), (with_old_key(), B)):
         edit = EndExemptions(frozenset({exempt}))
         assert plan_exemption_end(snapshot).action == UpdateLedger(edit)
+
+
+def test_a_key_that_has_stopped_working_needs_no_exemption():
+    plan = plan_exemption_end(with_old_key(60.0, disabled=True))
+    assert plan.action == UpdateLedger(EndExemptions(frozenset({B})))
 
 
 def test_a_listing_alone_does_not_end_an_exemption():
@@ -57,7 +64,7 @@ STILL_EXEMPT = {
     "shared": with_served_key(served_by_peers={A: frozenset({"billing-api"})}),
     "shared, by the index": with_served_key(known_refs={A: frozenset({OTHER_FIELD})}),
     "shared, by the ledger": with_served_key(elsewhere=(OTHER_FIELD,)),
-    "disabled": with_old_key(disabled=True),
+    "disabled, after 0.8.0 granted the limit again": with_old_key(disabled=True, granted=20.0),
 }
 
 

@@ -123,3 +123,22 @@ def test_a_listing_without_a_targets_keys_does_not_make_its_daily_report_count_t
     partial = advance_usage(daily_report, NOW + timedelta(minutes=1), unmanaged, {}, {})
     assert partial.get_target_spending("app").credits.total == 5.0
     assert usage_after(partial, 2, 6.0).get_target_spending("app").credits.total == 6.0
+
+
+@pytest.mark.parametrize(("unaware_spent", "aware_spent"), [(30, 30), (30, 32), (32, 30)])
+def test_spending_moves_once_if_only_one_process_saw_the_adoption(unaware_spent, aware_spent):
+    def advance(before, spent, ledgers):
+        return advance_usage(
+            before, NOW, {A: issued(A, credits=SpendCounters(*[spent] * 4))}, ledgers, {}
+        )
+
+    ledgers = {"app": ledger(served=served(A, minted_by_us=False))}
+    first = advance(None, 20, {})
+    unaware = advance(first, unaware_spent, {})
+    aware = advance(first, aware_spent, ledgers)
+    for merged in (unaware.merge(aware), aware.merge(unaware)):
+        targets = advance(merged, 35, ledgers).targets
+        assert {name: spent.credits.monthly for name, spent in targets.items()} == {
+            "": 0,
+            "app": 35,
+        }

@@ -1,0 +1,58 @@
+"""What a configured limit will mean for a key, before the key is adopted or the limit is written."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.edits import RecordSecretDrift
+from rotator.core.ledger.model import Ledger
+from rotator.core.model.snapshot import (
+    ClaimIds,
+    KeyLookupResult,
+    ObservedLedger,
+    ObservedSecret,
+    PlannerSettings,
+    ProcessIdentity,
+    Snapshot,
+)
+from rotator.core.planner.drift import build_empty_ledger
+from rotator.core.planner.key_records import build_adopted_key
+from rotator.core.reasons import Reason
+from rotator.core.target import Target
+
+
+def preview_served_key(
+    target: Target,
+    ledger: Ledger | None,
+    key: IssuedKey,
+    *,
+    keys: Mapping[str, IssuedKey],
+    installation: str,
+    now: datetime,
+) -> Snapshot:
+    """Return a snapshot in which the target serves the key. Only the rules for limits may use it.
+
+    Args:
+        keys: the account's keys by hash.
+    """
+    snapshot = Snapshot(
+        target,
+        ProcessIdentity("", installation, ""),
+        PlannerSettings(timedelta(), timedelta(), 0),
+        ClaimIds("", ""),
+        now,
+        now,
+        ObservedLedger(0, None, ledger),
+        ObservedSecret(0, None, live=True),
+    )
+    ledger = ledger or build_empty_ledger(snapshot)
+    if ledger.served is None or ledger.served.hash != key.hash:
+        served = build_adopted_key(snapshot, key)
+        ledger = RecordSecretDrift(served, None, Reason.SUPERSEDED, now).apply(ledger)
+    lookups = {
+        entry.hash: KeyLookupResult(keys.get(entry.hash)) for entry in ledger.list_tracked_keys()
+    }
+    return replace(snapshot, observed_ledger=ObservedLedger(0, None, ledger), lookups=lookups)

@@ -1,0 +1,52 @@
+"""Which exempt keys are a customer's own, so that their spending counts against later keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from rotator.core.keys.marker import parse_marker
+from rotator.core.ledger.model import Ledger, RetiringKey, ServedKey, TrackedKey
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.target import Target
+
+
+def is_exemption_temporary(target: Target, key: TrackedKey) -> bool:
+    """Return whether the ledger shows an exempt, adopted key that only this customer has had."""
+    if not key.limit_kept or key.minted_by_us or key.elsewhere:
+        return False
+    is_borrowed = isinstance(key, ServedKey) and key.borrowed
+    return target.is_customer and target.key.limit is not None and not is_borrowed
+
+
+def iter_own_exempt_keys(snapshot: Snapshot) -> Iterator[TrackedKey]:
+    """Yield the keys whose exemption is temporary, unless the snapshot shows another owner."""
+    for key in snapshot.ledger.list_tracked_keys():
+        if not is_exemption_temporary(snapshot.target, key):
+            continue
+        observed = snapshot.find_key(key.hash)
+        # Once a borrowed key is old, only its marker shows that another installation owns it.
+        if observed is not None and parse_marker(observed.name) is not None:
+            continue
+        if not (snapshot.served_by_peers.get(key.hash) or snapshot.known_refs.get(key.hash)):
+            yield key
+
+
+def find_counted_exempt_keys(snapshot: Snapshot) -> frozenset[str]:
+    """Return the hashes of the exempt keys whose spending counts against the target's limit."""
+    keys = iter_own_exempt_keys(snapshot)
+    return frozenset(key.hash for key in keys if not _was_granted_again(snapshot.ledger, key))
+
+
+def _was_granted_again(ledger: Ledger, exempt: TrackedKey) -> bool:
+    """Return whether 0.8.0 gave a later key the whole limit, which is not taken back.
+
+    A customer is exempt only while the limit is spent, so this version gives such a key a limit of 0.
+    """
+    if not isinstance(exempt, RetiringKey):
+        return False
+    old_keys = (*ledger.retiring, *ledger.deleted)
+    later = (key for key in old_keys if key.since > exempt.since and not key.never_served)
+    return any(
+        key is not None and key.minted_by_us and key.terms is not None and key.terms.limit != 0
+        for key in (ledger.served, *later)
+    )

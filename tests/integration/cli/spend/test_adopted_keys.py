@@ -1,0 +1,77 @@
+"""An adopted key brings its spending along, and its limit is enforced or reported as not enforced."""
+
+from datetime import timedelta
+
+import pytest
+
+from tests.support.existing_keys import make_key, record_of, run
+from tests.support.stand import FIELD
+
+pytestmark = pytest.mark.usefixtures("fixed_date")
+SET_LIMIT = ("add", "--yes", "--name", "billing", "--limit")
+
+
+@pytest.fixture
+def key(stand):
+    """A key that spent $60 while it was unmanaged, and was then added with a limit of $50."""
+    stand.write(["other"], policy='every = "365d"\ngrace = "60d"')
+    key = make_key(stand, 60)
+    run(stand, "run", "--once")
+    stand.sandbox.vault.write("billing", {FIELD: key})
+    output = run(stand, "add", "--yes", "secret/billing", "--limit", "50/month")
+    assert "not enforced yet" in output
+    assert "applies from" not in output
+    run(stand, "run", "--once")
+    return key
+
+
+def test_commands_show_the_true_spending_and_what_enforces_the_limit(stand, key):
+    for command in (
+        ("status",),
+        ("status", "billing"),
+        ("spend", "--over", "80"),
+        (*SET_LIMIT, "50"),
+        (*SET_LIMIT, "60"),
+    ):
+        output = run(stand, *command)
+        assert "not enforced yet ($60 spent)" in output
+        assert "rotator add --name billing --limit" in output
+    report = stand.document("spend", "--over", "80")
+    (row,) = report["spending"]
+    assert (row["spent"], row["limit_enforced"], report["other_keys"]["spent"]) == (60, False, 0)
+    run(stand, "rotate", "billing")
+    assert "not enforced on the old key" in run(stand, "status")
+    assert "no target has spent 80%" in run(stand, "spend", "--over", "80")
+
+
+def test_a_confirmed_limit_is_enforced_but_not_by_a_process_with_the_previous_limit(stand, key):
+    file = stand.config().source
+    previous = file.read_text()
+    assert "not enforced" not in run(stand, *SET_LIMIT, "100")
+    for text, expected in ((previous, 500), (file.read_text(), 100)):
+        file.write_text(text)
+        run(stand, "run", "--once")
+        assert record_of(stand, key)["limit"] == expected
+    assert "not enforced" not in run(stand, "status")
+
+
+def test_after_a_reset_only_a_confirmation_ends_the_exemption(stand, key, advance_clock):
+    advance_clock(timedelta(days=20))
+    run(stand, "add", "--yes", "--name", "billing", "--every", "300d")
+    run(stand, "run", "--once")
+    assert record_of(stand, key)["limit"] == 500
+    run(stand, *SET_LIMIT, "50")
+    run(stand, "run", "--once")
+    assert record_of(stand, key)["limit"] == 50
+
+
+def test_an_earlier_month_is_found_under_the_former_name(stand, key, advance_clock):
+    month = f"{stand.times():%Y-%m}"
+    advance_clock(timedelta(days=20))
+    run(stand, "run", "--once")
+    file = stand.config().source
+    file.write_text(file.read_text().replace('"billing"', '"invoices"'))
+    run(stand, "run", "--once")
+    output = run(stand, "spend", "invoices", "--month", month)
+    assert "former name billing" in output
+    assert "spent $60" in output
