@@ -1,0 +1,280 @@
+"""The shop's keys and its applications' keys change hands, and the account's charges are the truth."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from math import inf
+
+import pytest
+
+from rotator.core.customers.settings import Customer as CustomerSettings
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.model.request import OperatorRequest
+from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET, format_period_name
+from rotator.core.target import AccessState, KeySettings, Target
+from rotator.engine.observation.key_watch import compute_budget_usages, poll_key_listing
+from rotator.engine.operations.emergency import stop_leak
+from rotator.engine.operations.import_key import import_key
+from rotator.engine.reconcile import reconcile
+from rotator.engine.resync import resync
+from rotator.engine.storage.usage_reports import read_period_usage
+from rotator.engine.usage import collect_current_usage
+from rotator.sandbox.openrouter import key_hash
+from rotator.secret import Secret
+from tests.unit.engine.customers.payment_shop import DAY, PRICES, Customer, PaymentShop
+from tests.unit.engine.harness import FIELD, POLICY, operation, target
+
+LIMIT = PRICES["free"]
+SLOW_POLICY = replace(POLICY, every=20 * DAY, grace=2 * DAY)
+
+
+@dataclass(eq=False)
+class Owner:
+    """An application or a customer, who has a key before rotator manages it.
+
+    Attributes:
+        name: the target that reports must name.
+        keys: the hashes of all its keys, the adopted one first.
+        forgiven: the key with which an application had spent its limit at the adoption.
+        has_lost_key: whether a key was deleted in the console, so that some spending is unknown.
+    """
+
+    plaintext: str = field(repr=False)
+    reset: str | None
+    keys: list[str]
+    name: str = UNMANAGED_KEYS_TARGET
+    application: Target | None = None
+    customer: Customer | None = None
+    is_managed: bool = False
+    forgiven: str | None = None
+    has_lost_key: bool = False
+
+    @property
+    def limit(self):
+        return self.customer.credit if self.customer else LIMIT
+
+
+class AuditedShop(PaymentShop):
+    """Each step has a run, an audit, spending and a change. It lasts days, so that a seed is cheap."""
+
+    def __init__(self, seed):
+        self.owners = []
+        super().__init__(seed, customers=0)
+        self.group = replace(self.group, policies=dict.fromkeys(self.group.policies, SLOW_POLICY))
+        self.groups.configure([self.group])
+        self.account = self.year.account
+        self.account.total_credits = 1e6
+        self.login = f"Bearer {self.year.management_key}"
+        self.charges = []
+        self.closed = {}
+        self.year.harness.clock.advance(self.rng.randrange(365) * DAY)
+        self.create()
+
+    def sync(self):
+        self.groups.sync(self.context)
+        applications = (owner.application for owner in self.owners if owner.is_managed)
+        self.year.configure(*self.groups.targets(), *filter(None, applications))
+
+    def find_target(self, owner):
+        return next(found for found in self.year.harness.targets if found.name == owner.name)
+
+    def served(self, owner):
+        return self.year.harness.served_hash(self.find_target(owner).secret.path)
+
+    def available(self, key):
+        record = self.account._keys[key]
+        remaining = record.remaining(self.year.now)
+        return (
+            (inf if remaining is None else max(0, remaining)) if record.works(self.year.now) else 0
+        )
+
+    def charge(self, key, wanted):
+        if amount := min(wanted, self.available(key)):
+            self.account.spend(key, amount)
+            self.charges.append((self.year.now, key, amount))
+
+    def charged(self, keys, reset):
+        start = get_limit_period_start(reset, self.year.now)
+        return sum(amount for at, key, amount in self.charges if key in keys and at >= start)
+
+    # --- changes
+
+    def create(self):
+        """Create a key outside rotator, which is below, at or above the limit that it will get."""
+        reset = self.rng.choice(["weekly", "monthly", None])
+        body = {"name": "own", "limit": self.rng.choice([LIMIT, 500, None]), "limit_reset": reset}
+        plaintext = self.account.create_key(self.login, body)["key"]
+        owner = Owner(plaintext, reset, [key_hash(plaintext)])
+        self.owners.append(owner)
+        self.charge(owner.keys[0], LIMIT * self.rng.choice([0.25, 1, 2]))
+        return owner
+
+    def adopt(self, owner):
+        owner.name = f"app{self.owners.index(owner)}"
+        settings = KeySettings(limit=LIMIT, limit_reset=owner.reset or "never")
+        path = f"secret/{owner.name}"
+        owner.application = target(owner.name, path=path, policy=SLOW_POLICY, key=settings)
+        owner.forgiven = owner.keys[0] if self.charged(owner.keys, owner.reset) >= LIMIT else None
+        self.year.harness.vault.put(path, {FIELD: owner.plaintext})
+        self.add_again(owner)
+
+    def import_(self, owner):
+        owner.reset = owner.reset and "monthly"
+        plan = "free" if owner.reset else "credit"
+        owner.customer = Customer(f"c{self.owners.index(owner)}", self.year.now, plan, credit=LIMIT)
+        settings = CustomerSettings(
+            AccessState.ACTIVE, self.year.now, plan=plan, limit=None if owner.reset else LIMIT
+        )
+        imported = self.group.build_target(owner.customer.name, settings)
+        key = self.context.issuer.get(owner.keys[0])
+        import_key(self.context, imported, key, Secret(owner.plaintext), operator="me")
+        owner.name = imported.name
+        self.add_again(owner)
+
+    def rotate(self, owner):
+        reconcile(self.context, self.find_target(owner), request=OperatorRequest())
+
+    def leak(self, owner):
+        stop_leak(operation(self.context, self.find_target(owner)), self.served(owner))
+
+    def delete_in_console(self, owner):
+        self.account.delete_key(self.login, self.served(owner))
+        owner.has_lost_key = True
+
+    def buy_credit(self, owner):
+        self.pay(owner.customer, "buys credit")
+        self.write(owner.customer)
+
+    def rename(self, owner):
+        self.run()  # A final report has the name that the first run after its period finds.
+        owner.name += "x"
+        owner.application = replace(owner.application, name=owner.name)
+        self.sync()
+        self.run()
+
+    def remove(self, owner):
+        owner.is_managed = False
+        if owner.customer:
+            self.secret[owner.customer.name]["state"] = "ended"
+        self.write()
+
+    def add_again(self, owner):
+        owner.is_managed = True
+        self.write(*filter(None, [owner.customer]))
+        reconcile(self.context, self.find_target(owner))
+
+    def change_hands(self):
+        is_new = len(self.owners) < 6 and self.rng.random() < 0.4
+        owner = self.create() if is_new else self.rng.choice(self.owners)
+        if owner.name == UNMANAGED_KEYS_TARGET:
+            changes = [self.adopt, self.import_, None]
+        elif not owner.is_managed:
+            changes = [self.add_again]
+        else:
+            changes = [self.rotate, self.rotate, self.leak, self.remove]
+            if owner.application:
+                changes.append(self.rename)
+            elif owner.reset is None:
+                changes.append(self.buy_credit)
+            if self.rng.random() < 0.3:
+                changes.append(self.delete_in_console)
+        if change := self.rng.choice(changes):
+            self.done[change.__name__] += 1
+            print(self.year.now, change.__name__, owner)
+            change(owner)
+
+    def spend(self):
+        for owner in self.owners:
+            for key in owner.keys:
+                if key == owner.keys[-1] or self.rng.random() < 0.3:
+                    self.charge(key, self.rng.randrange(150) / 100)
+        # No listing shows this key, so no report may have its spending.
+        unlisted = key_hash(self.account.create_key(self.login, {"name": "job"})["key"])
+        self.charge(unlisted, 1.0)
+        self.account.delete_key(self.login, unlisted)
+
+    def sum_by_name(self, length):
+        totals = Counter()
+        for owner in self.owners:
+            totals[owner.name] += self.charged(owner.keys, length)
+        return totals
+
+    def pass_days(self):
+        gap = self.rng.randint(1, 4) * DAY
+        for length in ("weekly", "monthly"):
+            period = format_period_name(length, self.year.now)
+            if period != format_period_name(length, self.year.now + gap):
+                self.closed[period] = self.sum_by_name(length)
+        self.year.harness.clock.advance(gap)
+
+    def run(self):
+        if self.rng.random() < 0.5:
+            self.year.daemon.boot()
+        reports = resync(self.context, self.year.harness.targets).reports
+        for owner in self.owners:
+            if owner.is_managed and self.served(owner) not in owner.keys:
+                owner.keys.append(self.served(owner))
+        return [report.snapshot for report in reports]
+
+    def step(self):
+        snapshots = self.run()
+        listing, _ = poll_key_listing(self.context, snapshots)
+        self.audit_reports(listing)
+        budgets = compute_budget_usages(snapshots, listing, self.year.now)
+        for owner in self.owners:
+            if owner.is_managed and not owner.has_lost_key:
+                self.audit_limit(owner, budgets[owner.name])
+        self.spend()
+        # Between two runs, a key may change hands before a period ends, or afterwards.
+        for event in self.rng.sample([self.change_hands, self.pass_days], 2):
+            self.year.harness.clock.advance(timedelta(minutes=1))
+            event()
+
+    # --- the audit
+
+    def audit_reports(self, listing):
+        now = self.year.now
+        usage, _ = collect_current_usage(
+            self.context, self.year.harness.targets, listing.keys, now, threads=1
+        )
+        reported = {name: spent.credits.monthly for name, spent in usage.targets.items()}
+        at_least = usage.find_undercounted_targets(get_limit_period_start("monthly", now))
+        self.compare("this month", reported, at_least, self.sum_by_name("monthly"))
+        ledgers = self.context.ledgers
+        for period, truth in self.closed.items():
+            report = read_period_usage(ledgers, period)
+            amounts = {**report.targets, UNMANAGED_KEYS_TARGET: report.unmanaged_keys}
+            reported = {name: amount.credits for name, amount in amounts.items()}
+            self.compare(period, reported, report.undercounted_targets, truth)
+
+    def compare(self, period, reported, at_least, truth):
+        assert at_least <= reported.keys(), f"no row says at least in {period}"
+        for name in {*reported, *truth}:
+            missing = round(truth[name] - reported.get(name, 0), 3)
+            assert missing == 0 or (missing > 0 and name in at_least), (
+                f"wrong report: {period} lacks {missing} of {name!r}"
+            )
+
+    def audit_limit(self, owner, budget):
+        """Directly after a run, no overshoot is allowed: at the limit, no key may spend any more."""
+        served = self.served(owner)
+        counted = [key for key in owner.keys if key != owner.forgiven or key == served]
+        spent = self.charged(counted, owner.reset)
+        # A rotation never refills a lifetime limit, so such an application passes on its remainder.
+        inherits_remainder = owner.forgiven not in (None, served) and owner.reset is None
+        if inherits_remainder and self.account._keys[owner.forgiven].limit == LIMIT:
+            assert not self.available(served), f"refilled: {owner}"
+            return
+        if round(spent, 2) < owner.limit:
+            assert self.available(served), f"rejected: {spent} by {owner}"
+        else:
+            self.done["at the limit"] += 1
+            for key in owner.keys:
+                is_announced = key == owner.keys[0] and budget.exemption
+                assert is_announced or self.available(key) < 0.01, f"overspends: {spent} by {owner}"
+        shown = (budget.spent_against_limit, budget.limit)
+        assert shown == pytest.approx((spent, owner.limit)), (
+            f"wrong share: {shown}, {spent} by {owner}"
+        )

@@ -1,0 +1,165 @@
+"""A simulated shop whose customers buy plans and prepaid credit."""
+
+from __future__ import annotations
+
+import os
+import random
+from dataclasses import dataclass, replace
+from datetime import UTC, date, datetime, time, timedelta
+from typing import Any
+
+from rotator.core.customers.group import CustomerPlan
+from rotator.core.customers.scheduled_settings import append_schedule_step
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.target import SafetyThreshold
+from tests.unit.engine.customers.shop import Shop
+
+CUSTOMERS = int(os.environ.get("ROTATOR_CUSTOMERS", "12"))
+DAY = timedelta(days=1)
+PRICES = {"free": 5.0, "pro": 50.0}
+DECISIONS = {
+    "free": ["tries", "tries", "upgrades", "buys credit", "renews"],
+    "pro": ["upgrades", "downgrades", "cancels", "buys credit from the next month on"],
+    "credit": ["buys credit"],
+}
+FASTEST = 0.5
+"""The most that a customer spends per hour, in US dollars."""
+LATE = timedelta(hours=1 if CUSTOMERS < 100 else 4)
+"""How long a change may take to apply, because it waits for the next poll."""
+SOON = timedelta(minutes=6)
+"""The same bound around midnight, when polls are more frequent."""
+
+
+@dataclass
+class Customer:
+    """The shop's record of everything that a customer has paid for."""
+
+    name: str
+    changed: datetime
+    plan: str = "free"
+    then: tuple[datetime, str] | None = None
+    ends: datetime | None = None
+    credit: float = 0.0
+    renews: int | None = None
+
+    def plan_at(self, now: datetime) -> str:
+        return self.plan if self.then is None or now < self.then[0] else self.then[1]
+
+    def settings(self) -> dict[str, Any]:
+        plan = self.plan if self.then is None else append_schedule_step(self.plan, *self.then)
+        state = (
+            "active" if self.ends is None else append_schedule_step("active", self.ends, "ended")
+        )
+        bought = {"limit": self.credit} if "credit" in plan else {}
+        return {"state": state, "plan": plan, **bought}
+
+
+class PaymentShop(Shop):
+    """A shop that sells monthly plans, prepaid credit, and billing months that start on any day."""
+
+    def __init__(self, seed: int, customers: int = CUSTOMERS) -> None:
+        super().__init__(seed)
+        names = [f"p{number}" for number in range(customers)]
+        pace = random.Random(seed)
+        self.year.crash_rate = 0  # so that the bounds are exact
+        self.year.poll_interval = LATE
+        self.year.saves_usage = True  # saved usage determines the remaining credit above max_limit
+        if CUSTOMERS >= 100:  # each listing takes a second
+            self.year.midnight_window = timedelta(minutes=5), timedelta(minutes=20)
+        self.year.wants = {f"shop/{name}": pace.uniform(0.01, FASTEST) for name in names}
+        self.customers = {name: Customer(name, self.year.now) for name in names}
+        plans = {name: CustomerPlan(price, "monthly") for name, price in PRICES.items()}
+        self.group = replace(
+            self.group,
+            plans={**plans, "credit": CustomerPlan(prepaid=True, policy="fast")},
+            max_ended=SafetyThreshold(share=1.0),
+        )
+        self.groups.configure([self.group])
+        self.again: list[tuple[datetime, str]] = []
+        self.secret = {}
+        for customer in self.customers.values():
+            self.pay(customer, "signs up")
+        self.write(*self.customers.values())
+
+    def change(self, what: str) -> None:
+        """Do nothing, because only customers initiate changes in this simulation."""
+
+    def spent(self, name: str, since: date = date.min) -> float:
+        return sum(
+            amount for day, amount in self.year.spent[f"shop/{name}"].items() if day >= since
+        )
+
+    def left(self, customer: Customer) -> float:
+        """Return the remainder of what a customer has paid for."""
+        now = self.year.now
+        if customer.ends is not None and customer.ends <= now:
+            return 0.0
+        if (plan := customer.plan_at(now)) == "credit":
+            return customer.credit - self.spent(customer.name)
+        return PRICES[plan] - self.spent(
+            customer.name, get_limit_period_start("monthly", now).date()
+        )
+
+    def pay(self, customer: Customer, what: str) -> None:
+        """Apply a payment event. The resulting state is written now, and again later."""
+        now, rng = self.year.now, self.rng
+        month = get_limit_period_start("monthly", get_limit_period_start("monthly", now) + 32 * DAY)
+        customer.plan, customer.then = (
+            customer.plan_at(now),
+            customer.then if customer.then and customer.then[0] > now else None,
+        )
+        if what == "tries":
+            customer.plan, customer.then = "pro", None
+            customer.ends = datetime.combine((now + 14 * DAY).date(), time(), UTC)
+        elif what == "upgrades":
+            customer.plan, customer.then, customer.ends = "pro", None, None
+        elif what == "downgrades":
+            customer.then = month, "free"
+        elif what == "cancels":
+            customer.ends = month
+        elif what == "buys credit from the next month on":
+            customer.then, customer.ends, customer.credit = (month, "credit"), None, 0.0
+        elif what == "buys credit":
+            if customer.plan != "credit":
+                customer.credit = self.spent(customer.name)
+            customer.plan, customer.then, customer.ends = "credit", None, None
+            customer.credit += 20.0
+        elif what == "renews":
+            customer.plan, customer.then, customer.ends = "credit", None, None
+            customer.credit = self.spent(customer.name) + PRICES["pro"]
+        customer.changed = now
+        self.done[what] += 1
+        self.again.append((now + rng.uniform(0, 3) * DAY, customer.name))
+
+    def write(self, *customers: Customer) -> None:
+        self.secret.update({customer.name: customer.settings() for customer in customers})
+        self.year.harness.vault.put("secret/shop", self.secret)
+        self.sync()
+
+    def day(self) -> None:
+        """Start a day: renew billing months, apply customers' decisions, and redeliver events."""
+        now = self.year.now
+        for customer in self.customers.values():
+            if (
+                customer.renews == now.day
+                and customer.plan_at(now) == "credit"
+                and customer.ends is None
+            ):
+                self.pay(customer, "renews")
+        self.write(
+            *(candidate for candidate in self.customers.values() if candidate.changed == now)
+        )
+        for customer in self.rng.sample(
+            [*self.customers.values()], max(2, len(self.customers) // 250)
+        ):
+            plan = customer.plan_at(now)
+            if customer.ends is not None and customer.ends <= now:
+                plan = "free"  # they come back
+            decision = self.rng.choice(DECISIONS[plan])
+            if decision == "renews":
+                customer.renews = self.rng.randint(2, 28)
+            if customer.renews is None or decision == "renews":
+                self.pay(customer, decision)
+                self.write(customer)
+        self.write(*(self.customers[name] for at, name in self.again if at <= now))
+        self.again = [(at, name) for at, name in self.again if at > now]
