@@ -15,6 +15,7 @@ from rotator.core.customers.settings import (
 )
 from rotator.core.customers.vocabulary import parse_boolean
 from rotator.core.target import AccessState
+from rotator.secret import Secret
 
 BOOLEAN_COLUMNS = ("active", "suspended")
 """The names that `--map-column` accepts for a column of booleans that determines the state."""
@@ -27,6 +28,21 @@ _GROUPED_AMOUNT = re.compile(
     r"(?:(?!(?P=mark))[.,][0-9]+)?"
 )
 _SCIENTIFIC_NOTATION = re.compile(r"[0-9](?:\.[0-9]+)?E\+[0-9]+")
+_SCIENTIFIC_AMOUNT = re.compile(r"[0-9](?:[.,][0-9]+)?e[+-][0-9]{1,2}")
+_MASKED_KEY = re.compile(r"sk-or-[\w-]{0,40}(?:\.\.|[…*•])")
+
+KEY_DIGITS = re.compile(r"[0-9a-fA-F]{64}")
+"""A key's hash, or a key without its prefix."""
+
+
+def extract_whole_keys(cell: str) -> tuple[Secret, ...]:
+    """Return the keys in a cell. A masked label, such as ``sk-or-v1-abc...123``, is no key."""
+    return Secret(_MASKED_KEY.sub(" ", cell)).extract_keys()
+
+
+def refers_to_key(cell: str) -> bool:
+    """Return whether a cell seems to be a key's hash or masked label."""
+    return bool(KEY_DIGITS.fullmatch(cell) or _MASKED_KEY.match(cell))
 
 
 def parse_cell(name: str, cell: str) -> str | float:
@@ -84,7 +100,7 @@ def _parse_amount(cell: str) -> str | float:
         )
     if grouped := _GROUPED_AMOUNT.fullmatch(number):
         number = number.replace(grouped["mark"], "")
-    elif not _AMOUNT.fullmatch(number):
+    elif not (_AMOUNT.fullmatch(number) or _SCIENTIFIC_AMOUNT.fullmatch(number)):
         return cell
     return float(number.replace(",", "."))
 

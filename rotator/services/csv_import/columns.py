@@ -13,8 +13,12 @@ from dataclasses import dataclass
 from rotator.core.customers.settings import SETTING_NAMES, find_similar_settings, match_setting_name
 from rotator.core.formatting import quote_untrusted
 from rotator.redaction import escape_control_characters
-from rotator.secret import LENIENT_API_KEY_PATTERN
-from rotator.services.csv_import.cells import BOOLEAN_COLUMNS, has_valid_cell
+from rotator.services.csv_import.cells import (
+    BOOLEAN_COLUMNS,
+    extract_whole_keys,
+    has_valid_cell,
+    refers_to_key,
+)
 from rotator.services.csv_import.records import CsvProblem, CsvRecord, normalize_column_title
 from rotator.services.csv_import.restrictions import (
     OTHER_UNIT_RESTRICTION,
@@ -43,6 +47,7 @@ class CsvHeader:
         problems: the validation errors in the header.
         unread_key_columns: those of `ignored_columns` that the operator did not name, and that
             contain OpenRouter keys.
+        key_hash_columns: the same for hashes and masked labels of keys.
     """
 
     names: tuple[str | None, ...]
@@ -50,6 +55,7 @@ class CsvHeader:
     doubtful_columns: tuple[str, ...]
     problems: tuple[CsvProblem, ...]
     unread_key_columns: tuple[str, ...]
+    key_hash_columns: tuple[str, ...]
 
 
 def setting_for_column(name: str) -> str:
@@ -83,9 +89,14 @@ def read_header(
     errors = [f"two columns are called {name}" for name in COLUMNS if present.count(name) > 1]
     errors += _check_mapped_titles(mapped, normalized_titles)
     values = _distinct_values(records)
+    first_cells = values.get(0, ())
+    if names[0] == "" and len(first_cells) == len(records) and all(map(str.isdecimal, first_cells)):
+        names[0] = None  # row numbers, as pandas and R write them
+        values.pop(0, None)
     skipped = []
     doubtful = []
     with_keys = []
+    with_hashes = []
     for index, title in enumerate(header.cells):
         cells = values.get(index)
         if not cells or names[index] is not None:
@@ -108,8 +119,10 @@ def read_header(
             errors.append(_describe_restriction(title, restriction, present))
         else:
             skipped.append(title)
-            if any(map(LENIENT_API_KEY_PATTERN.search, cells)):
+            if any(map(extract_whole_keys, cells)):
                 with_keys.append(title)
+            elif any(map(refers_to_key, cells)):
+                with_hashes.append(title)
             elif resembles_restriction(title):
                 doubtful.append(title)
     if "member" not in names:
@@ -119,7 +132,14 @@ def read_header(
             "another column"
         )
     problems = tuple(CsvProblem(header.line, error) for error in errors)
-    return CsvHeader(tuple(names), tuple(skipped), tuple(doubtful), problems, tuple(with_keys))
+    return CsvHeader(
+        tuple(names),
+        tuple(skipped),
+        tuple(doubtful),
+        problems,
+        tuple(with_keys),
+        tuple(with_hashes),
+    )
 
 
 def _check_mapped_titles(mapped: Mapping[str, str], titles: Sequence[str]) -> Iterator[str]:

@@ -5,21 +5,22 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
-from math import inf
 
 from rotator.core.customers.group import Group, sibling_target_names
 from rotator.core.customers.roster import Roster
 from rotator.core.formatting import format_names
 from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason
 from rotator.core.keys.owner import KeyOwners, KeyRole
-from rotator.core.model.snapshot import Snapshot
+from rotator.core.model.expiry import compute_renewal_time
+from rotator.core.model.snapshot import KeyLookupResult, Snapshot
 from rotator.core.planner.imported_key import (
     forecast_first_rotation,
     has_adopted,
     has_other_key,
     preview_adoption,
 )
-from rotator.core.spending.limits import resolve_limit
+from rotator.core.spending.exemptions import find_ending_exemptions
+from rotator.core.spending.limits import build_configured_budget
 from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
 from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
@@ -45,6 +46,8 @@ class ExistingKey:
         is_adopted: whether the key is managed already, for example after an interrupted import.
         is_exempt: whether the key has spent the customer's limit, and keeps its own limit for now.
         first_rotation: when the key is replaced, or None if no rotation is scheduled.
+        new_limit: the limit that the key gets, or None if its amount and period stay.
+        lost_expiry: the key's expiry, if a rotation lets the customer's access outlast it.
     """
 
     customer: str
@@ -54,15 +57,8 @@ class ExistingKey:
     is_adopted: bool
     is_exempt: bool
     first_rotation: datetime | None
-
-    @property
-    def lower_limit(self) -> KeyLimit | None:
-        """The customer's limit if it is below the key's, or may be because its period differs."""
-        limit = resolve_limit(self.target.key, self.key)
-        if limit.amount is None:
-            return None
-        is_lower = limit.amount < (inf if self.key.limit is None else self.key.limit)
-        return limit if is_lower or limit.reset != self.key.limit_reset else None
+    new_limit: KeyLimit | None
+    lost_expiry: datetime | None
 
 
 def verify_existing_keys(
@@ -161,17 +157,25 @@ def _build_existing_key(
     customer: str, snapshot: Snapshot, key: IssuedKey, value: Secret
 ) -> ExistingKey | None:
     """Return what the import means for a verified key, or None if rotator has replaced the key."""
-    adopted = preview_adoption(snapshot, key)
+    adopted = replace(preview_adoption(snapshot, key), lookups={key.hash: KeyLookupResult(key)})
     if adopted.served is None or adopted.served.hash != key.hash:
         return None
+    budget = build_configured_budget(adopted, key)
+    limit = budget.compute_key_limit(key) if budget is not None else None
+    is_unchanged = limit is None or (limit.amount, limit.reset) == (key.limit, key.limit_reset)
+    renewal = compute_renewal_time(snapshot.target, adopted.served.minted_at, key.expires_at)
     return ExistingKey(
         customer,
         snapshot.target,
         key,
         value,
         is_adopted=has_adopted(snapshot, key.hash),
-        is_exempt=adopted.served.limit_kept,
+        is_exempt=adopted.served.limit_kept and not find_ending_exemptions(adopted),
         first_rotation=forecast_first_rotation(adopted),
+        new_limit=None if is_unchanged else limit,
+        lost_expiry=key.expires_at
+        if renewal and snapshot.target.access is not AccessState.ENDED
+        else None,
     )
 
 

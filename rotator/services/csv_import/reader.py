@@ -11,7 +11,7 @@ from rotator.core.customers.settings import is_valid_customer_id
 from rotator.core.customers.vocabulary import normalize_words
 from rotator.core.formatting import quote_untrusted
 from rotator.secret import API_KEY_PATTERN, Secret
-from rotator.services.csv_import.cells import parse_cell
+from rotator.services.csv_import.cells import KEY_DIGITS, extract_whole_keys, parse_cell
 from rotator.services.csv_import.columns import (
     COLUMNS,
     KEY_COLUMN,
@@ -36,6 +36,9 @@ _SUM_LABEL = re.compile(
     f"|{_AMBIGUOUS_SUM_LABEL.pattern}"
 )
 _MAX_LABEL_LENGTH = 20
+_EMPTY_KEY_CELLS = frozenset({"", "null", "\\n", "none", "nan", "na", "n/a"})
+"""How databases and data frames export a missing value, in lower case."""
+_KEY_FRAGMENT = re.compile(r"[0-9a-fA-F]{24,}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +67,7 @@ class CustomerFile:
         ignored_columns: the titles of the columns that are not read.
         problems: the invalid and the ambiguous values.
         ignored_lines: the line numbers of title rows, and of the rows that `--ignore-row` skipped.
-        doubtful_columns, unread_key_columns: see `CsvHeader`.
+        doubtful_columns, unread_key_columns, key_hash_columns: see `CsvHeader`.
     """
 
     rows: Mapping[str, CustomerRow]
@@ -73,6 +76,7 @@ class CustomerFile:
     ignored_lines: tuple[int, ...] = ()
     doubtful_columns: tuple[str, ...] = ()
     unread_key_columns: tuple[str, ...] = ()
+    key_hash_columns: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,10 +106,7 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
         InvalidCsvError: the data is not valid CSV, or has no recognizable column.
     """
     layout = layout or CsvLayout()
-    mapped = {normalize_column_title(title): name for title, name in layout.mapped_columns.items()}
-    if layout.key_column is not None:
-        mapped[normalize_column_title(layout.key_column)] = KEY_COLUMN
-    records = list(read_records(data, {*COLUMNS, *mapped})) or [CsvRecord(1, [""])]
+    records, mapped = _read_with_mapping(data, layout)
     title_count = _count_title_rows(records, mapped)
     ignored_lines = [record.line for record in records[:title_count]]
     header_record, *records = records[title_count:]
@@ -149,7 +150,22 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
         tuple(ignored_lines),
         header.doubtful_columns,
         header.unread_key_columns,
+        header.key_hash_columns,
     )
+
+
+def _read_with_mapping(data: bytes, layout: CsvLayout) -> tuple[list[CsvRecord], dict[str, str]]:
+    """Return the records, and the names of the columns that have another title, by that title."""
+    mapped = {normalize_column_title(title): name for title, name in layout.mapped_columns.items()}
+    if layout.key_column is not None:
+        mapped[normalize_column_title(layout.key_column)] = KEY_COLUMN
+    # Beside a column of ids, `customer` is usually a name.
+    for candidate in (mapped, {"customer": "member"} | mapped):
+        records = list(read_records(data, {*COLUMNS, *candidate})) or [CsvRecord(1, [""])]
+        titles = map(normalize_column_title, records[_count_title_rows(records, candidate)].cells)
+        if any(candidate.get(title, title) == "member" for title in titles):
+            return records, candidate
+    return records, mapped
 
 
 def _count_title_rows(records: Sequence[CsvRecord], mapped: Mapping[str, str]) -> int:
@@ -177,12 +193,13 @@ def _get_cell(names: Sequence[str | None], cells: Sequence[str], name: str) -> s
 
 def _parse_key(cell: str, line: int, problems: list[CsvProblem]) -> Secret | None:
     """Return the key in a cell, or None. An error never quotes the cell, which may be a secret."""
-    keys = Secret(cell).extract_keys()
+    keys = extract_whole_keys(cell)
     if len(keys) == 1:
         return keys[0]
-    if cell:
+    if cell.lower() not in _EMPTY_KEY_CELLS:
         message = (
             "the key column must have one whole OpenRouter key, which begins with sk-or-. "
+            "A hash or a masked label is not enough. "
             "Correct the cell, or clear it to give the customer a new key"
         )
         problems.append(CsvProblem(line, message))
@@ -254,14 +271,14 @@ def _parse_row(
     for number, (name, cell) in enumerate(zip(names, cells, strict=False), 1):
         if not cell or name is None or name == KEY_COLUMN:
             continue
-        if API_KEY_PATTERN.search(cell):  # As an id, a key would be stored and logged forever.
+        # As an id, a key would be stored and logged forever. But an id may be a hash.
+        if (API_KEY_PATTERN if name == "member" else KEY_DIGITS).search(cell):
             message = f"column {name or number} has an API key: check the order of the cells"
             problems.append(CsvProblem(line, message))
             continue
         try:
             values[setting_for_column(name)] = parse_cell(name, cell)
         except ValueError as error:
-            problems.append(
-                CsvProblem(line, f"{quote_untrusted(cell)} in column {name or number}: {error}")
-            )
+            shown = quote_untrusted(_KEY_FRAGMENT.sub("...", cell))
+            problems.append(CsvProblem(line, f"{shown} in column {name or number}: {error}"))
     return values

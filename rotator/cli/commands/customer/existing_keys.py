@@ -5,22 +5,27 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from rotator.cli.output import echo, warn
-from rotator.core.formatting import format_limit, format_names, format_utc_day, pluralize
+from rotator.core.formatting import (
+    format_limit,
+    format_money,
+    format_names,
+    format_utc_day,
+    pluralize,
+)
 from rotator.core.target import AccessState
 from rotator.services.csv_import.existing_keys import ExistingKey
 
 
 def print_existing_keys(keys: Sequence[ExistingKey]) -> None:
-    """Print every limit that is lowered, the keys that are disabled, and the first rotation."""
+    """Print how limits, expiries and invoices change, what is disabled, and the first rotation."""
     if not keys:
         return
     managed = sum(existing.is_adopted for existing in keys)
     already = f", {managed} already managed" if managed else ""
     echo(f"{pluralize(len(keys) - managed, 'existing key')} to take over{already}")
-    if lowered := [line for line in map(_format_lower_limit, keys) if line]:
-        echo(f"{pluralize(len(lowered), 'limit')} will be lowered, or get another period:")
-        for line in lowered:
-            echo(f"  {line}")
+    _print_limits(keys)
+    _print_expiries(keys)
+    _print_earlier_spending(keys)
     stopped = [existing for existing in keys if existing.target.access is not AccessState.ACTIVE]
     if names := [existing.customer for existing in stopped if not existing.key.disabled]:
         echo(f"{pluralize(len(names), 'key')} will be disabled: {format_names(names, 5)}")
@@ -33,18 +38,56 @@ def print_existing_keys(keys: Sequence[ExistingKey]) -> None:
     _warn_about_copies(keys)
 
 
-def _format_lower_limit(existing: ExistingKey) -> str:
-    """Return a key's old and new limit, or "" if the limit is not lowered."""
-    key = existing.key
-    limit = existing.lower_limit
-    if limit is None or limit.amount is None:
-        return ""
-    before = "no limit" if key.limit is None else format_limit(key.limit, key.limit_reset)
-    change = f"{existing.customer}: {before} -> {format_limit(limit.amount, limit.reset)}"
-    if not existing.is_exempt:
-        return change
-    when = "from the next reset" if limit.reset else "only once you raise it above the spending"
-    return f"{change}; already spent, so the limit applies {when}"
+def _print_list(noun: str, effect: str, lines: Sequence[str]) -> None:
+    if lines:
+        echo(f"{pluralize(len(lines), noun)} {effect}:")
+    for line in lines:
+        echo(f"  {line}")
+
+
+def _print_limits(keys: Sequence[ExistingKey]) -> None:
+    raised: list[str] = []
+    lowered: list[str] = []
+    for existing in keys:
+        key = existing.key
+        if (limit := existing.new_limit) is None:
+            continue
+        before = "no limit" if key.limit is None else format_limit(key.limit, key.limit_reset)
+        after = "no limit" if limit.amount is None else format_limit(limit.amount, limit.reset)
+        line = f"{existing.customer}: {before} -> {after}"
+        if existing.is_exempt:
+            when = (
+                "from the next reset"
+                if limit.reset
+                else "only once you raise it above the spending"
+            )
+            line += f"; already spent, so the limit applies {when}. Until then, a new key can spend nothing"
+        is_raised = key.limit is not None and (limit.amount is None or limit.amount > key.limit)
+        (raised if is_raised else lowered).append(line)
+    _print_list("limit", "will be raised", raised)
+    _print_list("limit", "will be lowered, or get another period", lowered)
+
+
+def _print_expiries(keys: Sequence[ExistingKey]) -> None:
+    lines = [
+        f"{existing.customer}: {existing.lost_expiry:%Y-%m-%d}"
+        for existing in keys
+        if existing.lost_expiry
+    ]
+    _print_list("expiring key", "will be renewed, so the expiry no longer ends access", lines)
+    if lines:
+        echo('To end access on a date, set the state to "active until YYYY-MM-DD then ended".')
+
+
+def _print_earlier_spending(keys: Sequence[ExistingKey]) -> None:
+    lines = []
+    for existing in keys:
+        key = existing.key
+        if not existing.is_adopted and (key.credits.monthly or key.byok.monthly):
+            byok = f", plus {format_money(key.byok.monthly)} BYOK" if key.byok.monthly else ""
+            lines.append(f"{existing.customer}: {format_money(key.credits.monthly)}{byok}")
+    effect = "will bring earlier spending into this month's invoice report, so deduct what you have billed already"
+    _print_list("key", effect, lines)
 
 
 def _warn_about_copies(keys: Sequence[ExistingKey]) -> None:

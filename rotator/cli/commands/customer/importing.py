@@ -100,7 +100,7 @@ def import_(
 ) -> int:
     """Add and update customers from a CSV file, such as a spreadsheet export.
 
-    The header must contain the column titles: member (the customer's id), and any of state, plan,
+    The header must contain the column titles: member or customer (the id), and any of state, plan,
     limit, limit_reset and policy. An empty cell leaves that setting unchanged, and customers who are
     not in the file are not changed. If the file has any error, nothing is imported. Use "-" as FILE
     to read standard input.
@@ -254,6 +254,15 @@ def _print_ignored(preview: ImportPreview) -> None:
             "working if you suspend a customer, and new customers get a second key. To take them "
             f"over, import the file with {format_option('--key-column', title)} before `rotator run` "
             "creates those keys."
+        )
+    for title in (
+        preview.key_hash_columns if preview.without_key or not preview.existing_keys else ()
+    ):
+        warn(
+            f"the column {quote_untrusted(title)} seems to identify existing keys, which are not "
+            "managed: they keep working if you suspend a customer, and new customers get a second "
+            "key. --key-column needs the whole keys. If you do not have them, run "
+            "`rotator keys disable HASH` for each once its customer uses the new key."
         )
     if preview.ignored_lines:
         echo(

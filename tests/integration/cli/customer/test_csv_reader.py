@@ -91,7 +91,7 @@ def test_common_number_formats_are_parsed_as_amounts(cell: str, amount: float) -
         ("1,000", "can mean 1 or 1000: write 1.00 or 1000"),
         ("$12,500", "can mean 12.5 or 12500: write 12.50 or 12500"),
         *((cell, "limit must be a number of US dollars") for cell in (
-            "€50", "5-", "(50)", "50/month", "1,25,000", "1.2.3", "5 0", "1E+03", "none", "nan", "\u0665\u0660", ".", "$",
+            "€50", "5-", "(50)", "50/month", "1,25,000", "1.2.3", "5 0", "1E+999", "none", "nan", "\u0665\u0660", ".", "$",
         )),
     ],
 )  # fmt: skip
