@@ -112,7 +112,7 @@ class CustomerWakeup:
 
         if clock.monotonic() >= backoff.next_at:
             backoff.next_at = inf  # Concurrent requests share this reconcile.
-            self._reconciler.enqueue_with_key_lookups(target.name, on_done=start_pause)
+            self._reconciler.enqueue_awaited(target, on_done=start_pause)
         return backoff.pause <= _MAX_AWAITED_PAUSE_SECONDS
 
     def _read_requested_lists(self) -> None:

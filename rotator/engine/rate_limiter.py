@@ -4,6 +4,9 @@ Writes are spaced evenly, in the order of their priority. A 429 response pauses 
 it specifies. Callers acquire a permit before they claim a target, so that no claim ages in the
 queue.
 
+A write for which a customer waits may *burst*: it skips the spacing while the last 60 seconds have
+had fewer writes than the maximum for a minute. Only urgent writes can exceed that maximum.
+
 The limiter also enforces OpenRouter's daily write quota (per account and UTC day). Scheduled work
 stops at 90% of the quota, and all other non-urgent work at 98%, which leaves the rest for leaks,
 invalid keys and suspensions. First keys may use at most 80%, because a bot can sign up thousands of
@@ -17,18 +20,18 @@ rejected with the same message.
 from __future__ import annotations
 
 import threading
-from bisect import insort
+from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from enum import IntEnum
-from itertools import count
 
 from rotator.core.model.backoff import RejectionStreak
 from rotator.errors import ShutdownRequestedError, TransientError
 from rotator.ports import Clock
 
 MAX_WAIT_SECONDS = 20.0
-"""The longest expected wait for which a worker queues. Otherwise the action is rescheduled."""
+"""The longest expected wait for a turn in the queue. Otherwise the action is rescheduled."""
 
 MAX_URGENT_WAIT_SECONDS = 3.0
 """The longest pause after a 429 that urgent writes respect. They ignore a longer one."""
@@ -37,6 +40,21 @@ _INITIAL_THROTTLE_SECONDS, _MAX_THROTTLE_SECONDS = 2.0, 60.0
 """Bounds of the pause after a 429 that specifies no delay. Each consecutive pause doubles."""
 
 _POLL_INTERVAL_SECONDS = 0.5
+
+_SIGN_UP_POLL_INTERVAL_SECONDS = 0.125
+"""Shorter, because a first key is usually queued just before its customer becomes awaited."""
+
+_WINDOW_SECONDS = 60.0
+
+_MAX_QUEUED_SECONDS = _WINDOW_SECONDS + MAX_WAIT_SECONDS
+"""A write that keeps being overtaken is rescheduled then, before its worker counts as hung."""
+
+_MAX_FIRST_KEY_BURST = 6
+"""How many first keys that no backend awaits may skip the spacing in one window.
+
+Without this limit, an import would use up the minute at once, and awaited customers would have to
+wait for the next minute.
+"""
 
 
 class WritePriority(IntEnum):
@@ -66,21 +84,36 @@ _DAILY_QUOTA_FRACTION = dict.fromkeys(WritePriority, 0.98) | {
 _SIGN_UP_QUOTA_FRACTION = 0.8
 
 
-def _queue_order(ticket: tuple[WritePriority, int]) -> tuple[WritePriority, int]:
-    """Return a ticket's sort key: its priority, then its order of arrival.
+@dataclass(frozen=True, slots=True, eq=False)
+class _Ticket:
+    """A waiting worker's entry in the queue, with the arguments of `RateLimiter.acquire`."""
 
-    Sign-ups and limit changes share one priority here, so that a flood of either does not starve
-    the other.
-    """
-    priority, number = ticket
-    return (WritePriority.LIMIT_CHANGE if priority is WritePriority.SIGN_UP else priority), number
+    priority: WritePriority
+    target: str | None
+    is_retry: bool
+    queued_at: float
+
+
+class _SlidingWindow:
+    """Counts writes against a maximum for any 60 seconds. Times are monotonic."""
+
+    def __init__(self, maximum: int) -> None:
+        self._slots_free_at = deque([float("-inf")] * maximum, maxlen=maximum)
+
+    def record_write(self, now: float) -> None:
+        self._slots_free_at.append(now + _WINDOW_SECONDS)
+
+    def has_room(self, writes: int, now: float) -> bool:
+        return writes <= len(self._slots_free_at) and self._slots_free_at[writes - 1] <= now
+
+    def seconds_until_room(self, now: float) -> float:
+        return max(self._slots_free_at[0] - now, 0.0)
 
 
 class RateLimiter:
     """Paces a process's writes to OpenRouter, and tracks throttling and the daily quota.
 
-    A *ticket* is a waiting worker's entry in the queue: its priority and its number of arrival. One
-    lock protects all state, and is never held while a worker sleeps.
+    One lock protects all state, and is never held while a worker sleeps.
     """
 
     def __init__(
@@ -93,7 +126,7 @@ class RateLimiter:
         """Create a limiter whose first permit is available immediately.
 
         Args:
-            writes_per_minute: the maximum rate of non-urgent writes.
+            writes_per_minute: the most non-urgent writes in any 60 seconds.
             stopping: returns whether the process was asked to stop.
             writes_per_day: the account's quota for a UTC day, or None if it is unlimited.
         """
@@ -106,8 +139,10 @@ class RateLimiter:
         self._throttled_until_monotonic = float("-inf")
         self._throttle_backoff_seconds = _INITIAL_THROTTLE_SECONDS
         self._throttled_until_utc = clock.now()
-        self._queue: list[tuple[WritePriority, int]] = []
-        self._ticket_numbers = count()
+        self._recent_writes = _SlidingWindow(writes_per_minute)
+        self._recent_first_key_bursts = _SlidingWindow(_MAX_FIRST_KEY_BURST)
+        self._queue: list[_Ticket] = []
+        self._awaited_targets: list[str] = []
         self._day = clock.now().date()
         self._unsynced_writes = self._synced_writes = self._non_sign_up_writes = 0
         self._blocked_reason: str | None = None
@@ -161,76 +196,133 @@ class RateLimiter:
             streak = self._create_rejections.get(error_message)
         return streak.compute_retry_time(target, now) if streak is not None else None
 
-    def acquire(self, priority: WritePriority = WritePriority.SCHEDULED) -> None:
+    def add_awaited(self, target: str) -> None:
+        """Put a target's writes first and let them burst, because a backend waits for them.
+
+        This includes a write that is already queued, even a routine one, because the awaited change
+        cannot start before it. Each write keeps its priority's share of the daily quota.
+        """
+        with self._lock:
+            self._awaited_targets.append(target)
+
+    def remove_awaited(self, target: str) -> None:
+        """Undo one call of `add_awaited`."""
+        with self._lock:
+            self._awaited_targets.remove(target)
+
+    def acquire(
+        self,
+        priority: WritePriority = WritePriority.SCHEDULED,
+        target: str | None = None,
+        *,
+        is_retry: bool = False,
+    ) -> None:
         """Block until one write may be sent, and count it against the daily quota.
 
         An urgent write skips the queue, and ignores both a long pause and the quota, so that a
         wrong response cannot keep a leaked key working for hours. `ACCESS_ENDED` ignores a long
         pause for the same reason, but queues.
 
+        Args:
+            target: the name of the target whose key is changed.
+            is_retry: whether the target's last action failed. A retry never bursts.
+
         Raises:
-            TransientError: the expected wait exceeds `MAX_WAIT_SECONDS`. Retry after `retry_after`.
+            TransientError: the wait is too long. Retry after `retry_after`.
             ShutdownRequestedError: the process was asked to stop.
         """
-        ticket = priority, next(self._ticket_numbers)
+        ticket = _Ticket(priority, target, is_retry, self._clock.monotonic())
+        is_sign_up = priority is WritePriority.SIGN_UP
+        poll_interval = _SIGN_UP_POLL_INTERVAL_SECONDS if is_sign_up else _POLL_INTERVAL_SECONDS
         with self._lock:
-            insort(self._queue, ticket, key=_queue_order)
+            self._queue.append(ticket)
         try:
             # The wait is recomputed on each poll, because a more urgent ticket or a 429 may arrive.
             while (remaining := self._try_acquire(ticket)) > 0:
                 if self._is_stopping():
                     raise ShutdownRequestedError("asked to stop")
-                self._clock.sleep(min(remaining, _POLL_INTERVAL_SECONDS))
+                self._clock.sleep(min(remaining, poll_interval))
         finally:
             # After an exception, a leftover ticket would delay every ticket behind it.
             with self._lock:
                 if ticket in self._queue:
                     self._queue.remove(ticket)
 
-    def _try_acquire(self, ticket: tuple[WritePriority, int]) -> float:
+    def _try_acquire(self, ticket: _Ticket) -> float:
         """Take the permit and return 0 if the ticket is due, or else return the seconds to wait.
 
-        Taking the permit dequeues the ticket and counts one write against the daily quota. A wait
-        of more than `MAX_WAIT_SECONDS` raises `TransientError`.
+        Taking the permit dequeues the ticket and counts one write against the daily quota. Too
+        long a wait raises `TransientError`.
         """
         # One critical section, so that two workers cannot both take the same permit.
         with self._lock:
-            wait = self._compute_wait_seconds(ticket)
-            # Checked on every poll, so that a later 429 cannot tie up queued workers for hours.
-            if wait > MAX_WAIT_SECONDS:
-                raise self._build_wait_error(ticket[0], wait)
-            if wait > 0:
+            now = self._clock.monotonic()
+            position = sorted(self._queue, key=self._rank).index(ticket)
+            wait = until_turn = self._seconds_until_turn(ticket.priority, position, now)
+            if ticket.priority is not WritePriority.URGENT:
+                # This part reschedules nothing, or a burst would cut a single run short.
+                wait = max(wait, self._recent_writes.seconds_until_room(now))
+            if wait <= 0:
+                self._next_permit_at = max(self._next_permit_at, now) + self._write_interval_seconds
+            elif self._may_burst(ticket, position, now):
+                self._next_permit_at = max(self._next_permit_at, now + self._write_interval_seconds)
+                if ticket.target not in self._awaited_targets:
+                    self._recent_first_key_bursts.record_write(now)
+            elif until_turn > MAX_WAIT_SECONDS or now - ticket.queued_at > _MAX_QUEUED_SECONDS:
+                # Checked on every poll, so that a later 429 cannot tie up queued workers for hours.
+                raise self._build_wait_error(ticket.priority, wait)
+            else:
                 return wait
             self._queue.remove(ticket)
-            self._next_permit_at = (
-                max(self._next_permit_at, self._clock.monotonic()) + self._write_interval_seconds
-            )
+            self._recent_writes.record_write(now)
             self._reset_quota_if_new_day()
             self._unsynced_writes += 1
-            self._non_sign_up_writes += ticket[0] is not WritePriority.SIGN_UP
+            self._non_sign_up_writes += ticket.priority is not WritePriority.SIGN_UP
             return 0.0
 
-    def _compute_wait_seconds(self, ticket: tuple[WritePriority, int]) -> float:
-        """Return how long a queued ticket must still wait. The caller holds the lock.
+    def _rank(self, ticket: _Ticket) -> WritePriority:
+        """Return the priority by which a ticket is ordered. The caller holds the lock.
+
+        Sign-ups and limit changes share one rank, so that a flood of either does not starve the
+        other.
+        """
+        if ticket.target in self._awaited_targets:
+            return WritePriority.URGENT
+        is_sign_up = ticket.priority is WritePriority.SIGN_UP
+        return WritePriority.LIMIT_CHANGE if is_sign_up else ticket.priority
+
+    def _may_burst(self, ticket: _Ticket, position: int, now: float) -> bool:
+        """Return whether a ticket may go before its turn. The caller holds the lock.
+
+        The minute must also have room for the `position` tickets that are ahead of this ticket.
+        """
+        # A burst at the end of a pause would provoke the next 429.
+        was_throttled = now < self._throttled_until_monotonic + _WINDOW_SECONDS
+        if ticket.is_retry or was_throttled or self._is_quota_exhausted(ticket.priority):
+            return False
+        is_eligible = ticket.target in self._awaited_targets or (
+            ticket.priority is WritePriority.SIGN_UP
+            and self._recent_first_key_bursts.has_room(1, now)
+        )
+        return is_eligible and self._recent_writes.has_room(position + 1, now)
+
+    def _seconds_until_turn(self, priority: WritePriority, position: int, now: float) -> float:
+        """Return how long a ticket must wait for its turn. The caller holds the lock.
 
         An urgent ticket waits only for a short pause after a 429. Any other waits for its turn in
         the queue, or until midnight UTC if its share of the quota is used.
         """
-        now = self._clock.monotonic()
         pause = self._throttled_until_monotonic - now
         if (
-            ticket[0] in (WritePriority.URGENT, WritePriority.ACCESS_ENDED)
+            priority in (WritePriority.URGENT, WritePriority.ACCESS_ENDED)
             and pause > MAX_URGENT_WAIT_SECONDS
         ):
             pause = 0.0
-        if ticket[0] is WritePriority.URGENT:
+        if priority is WritePriority.URGENT:
             return max(pause, 0.0)
-        if self._is_quota_exhausted(ticket[0]):
+        if self._is_quota_exhausted(priority):
             return self._seconds_until_midnight()
-        return (
-            max(pause, self._next_permit_at - now, 0.0)
-            + self._queue.index(ticket) * self._write_interval_seconds
-        )
+        return max(pause, self._next_permit_at - now, 0.0) + position * self._write_interval_seconds
 
     def _is_quota_exhausted(self, priority: WritePriority) -> bool:
         """Return whether a priority's share of the quota is used. The caller holds the lock.

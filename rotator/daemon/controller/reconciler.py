@@ -14,7 +14,7 @@ from rotator.core.target import AccessState, Target
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import SettingsState
 from rotator.daemon.controller.timers import TimerScheduler
-from rotator.daemon.controller.workers import WorkerPool
+from rotator.daemon.controller.workers import TaskPriority, WorkerPool
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import observe_with_listing, observe_with_served_key
 from rotator.engine.reconcile import ReconcileReport, reconcile
@@ -58,7 +58,7 @@ class Reconciler:
     def enqueue(self, name: str, listing: AccountListing | None = None) -> None:
         """Queue a reconcile of a target, unless an earlier `enqueue` is still waiting or running.
 
-        A target is urgent if it is new or suspended, its served key is invalid, or its last plan
+        A target is urgent if it is suspended, its served key is invalid, or its last plan
         was urgent. Nothing is queued before the daemon has connected, or after it was stopped.
 
         An unregistered name is ignored. So is a `listing` that may predate the last reconcile's
@@ -82,20 +82,30 @@ class Reconciler:
             and listing.started_at <= report.finished_at
         ):
             listing = None  # the listing may predate the last reconcile's changes
-        is_new = report is None  # a customer may be waiting for the first key
+        priority = TaskPriority.NEW if report is None else TaskPriority.ROUTINE
+        if (
+            entry.target.access is AccessState.SUSPENDED
+            or name in state.context.fleet.dead_keys.dead_targets()
+            or (last_plan is not None and last_plan.urgent)
+        ):
+            priority = TaskPriority.URGENT
         self._workers.submit(
             name,
             lambda: self._reconcile_target(name, listing),
-            urgent=is_new
-            or entry.target.access is AccessState.SUSPENDED
-            or name in state.context.fleet.dead_keys.dead_targets()
-            or (last_plan is not None and last_plan.urgent),
+            priority=priority,
             due=entry.wake_at.timestamp() if entry.wake_at is not None else 0.0,
             on_done=partial(state.registry.clear_queued, name),
         )
 
-    def enqueue_with_key_lookups(self, name: str, on_done: Callable[[], object]) -> None:
-        """Queue an urgent reconcile that looks a customer's keys up, instead of awaiting a listing."""
+    def enqueue_awaited(self, target: Target, on_done: Callable[[], object]) -> None:
+        """Queue a reconcile for which a backend waits. The daemon must have connected.
+
+        The customer goes before bulk work, here and at the rate limiter. The keys are looked up,
+        because the next listing may be a minute away.
+        """
+        assert self._state.context is not None
+        rate_limiter = self._state.context.rate_limiter
+        name = target.name
 
         def work() -> None:
             # An action discards the lookups, so each further limit, and the result, takes a pass.
@@ -107,7 +117,15 @@ class Reconciler:
                 if report is None or not report.executed_actions:
                     return
 
-        self._workers.submit(name, work, urgent=True, on_done=on_done)
+        def finish() -> None:
+            rate_limiter.remove_awaited(name)
+            on_done()
+
+        # Not left to `work`, because an earlier reconcile of the target may be waiting for a permit.
+        rate_limiter.add_awaited(name)
+        is_urgent = target.access is AccessState.SUSPENDED
+        priority = TaskPriority.URGENT if is_urgent else TaskPriority.AWAITED
+        self._workers.submit(name, work, priority=priority, on_done=finish)
 
     def map_targets(
         self,

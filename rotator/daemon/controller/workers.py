@@ -8,6 +8,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from enum import IntEnum
 from functools import partial
 from typing import TypeVar
 
@@ -19,38 +20,47 @@ _log = logging.getLogger("rotator.daemon.workers")
 T = TypeVar("T")
 
 
+class TaskPriority(IntEnum):
+    """The priority of a task. Lower values go first."""
+
+    URGENT = 0
+    """A key must be stopped or replaced. Such writes do not queue at the rate limiter."""
+    AWAITED = 1
+    """A backend is waiting for the result."""
+    NEW = 2
+    """A customer may be waiting for the first key, but may also be one of an import's thousands."""
+    ROUTINE = 3
+
+
 @dataclass(order=True, slots=True)
 class _Task:
     """Queued work for the target `name`. The smallest task runs first.
 
     Attributes:
-        priority: ``(not urgent, due)``, so that urgent tasks come first, and then the earliest.
-        sequence: keeps tasks with equal priority in the order of submission.
+        sequence: keeps otherwise equal tasks in the order of submission.
     """
 
-    priority: tuple[bool, float]
+    priority: TaskPriority
+    due: float
     sequence: int
     name: str = field(compare=False)
     work: Callable[[], None] = field(compare=False)
     on_done: Callable[[], object] = field(compare=False)
 
-    @property
-    def is_urgent(self) -> bool:
-        return not self.priority[0]
-
 
 class WorkerPool:
-    """A fixed number of workers that share one queue, and an extra worker for urgent tasks only.
+    """A fixed number of workers that share one queue, and two extra workers that skip routine tasks.
 
-    The extra worker lets an urgent task start while all others are busy with routine work. A task
-    whose target is busy is set aside until the target is free, so that it does not occupy a worker.
+    During bulk work, all general workers wait for the rate limiter. One extra worker then serves
+    customers. Because that worker can wait too, the other one takes only urgent tasks. A task whose
+    target is busy is set aside until the target is free, so that it does not occupy a worker.
 
     Any thread may submit tasks. `_condition` protects `_queue`, `_waiting_by_busy_target` and
     `_stopped`. It is never held while a task's `work` or `on_done` runs.
     """
 
     def __init__(self, count: int, activity_tracker: ActivityTracker) -> None:
-        """Start `count` general workers and the urgent worker, all as daemon threads."""
+        """Start `count` general workers and the extra workers, all as daemon threads."""
         self._activity_tracker = activity_tracker
         self._condition = threading.Condition()
         self._queue: list[_Task] = []
@@ -58,12 +68,12 @@ class WorkerPool:
         """Has a key for each target with a running task. The value lists the tasks set aside."""
         self._sequence = itertools.count()
         self._stopped = False
-        for index in range(count + 1):
-            name, urgent_only = (
-                (f"worker-{index}", False) if index < count else ("worker-urgent", True)
-            )
+        lowest_priorities = {f"worker-{index}": TaskPriority.ROUTINE for index in range(count)}
+        lowest_priorities["worker-customers"] = TaskPriority.NEW
+        lowest_priorities["worker-urgent"] = TaskPriority.URGENT
+        for name, lowest in lowest_priorities.items():
             threading.Thread(
-                target=self._run_worker, args=(urgent_only,), name=name, daemon=True
+                target=self._run_worker, args=(lowest,), name=name, daemon=True
             ).start()
 
     def submit(
@@ -71,7 +81,7 @@ class WorkerPool:
         name: str,
         work: Callable[[], None],
         *,
-        urgent: bool = False,
+        priority: TaskPriority = TaskPriority.ROUTINE,
         due: float = 0.0,
         on_done: Callable[[], object] = lambda: None,
     ) -> None:
@@ -80,12 +90,11 @@ class WorkerPool:
         Args:
             name: the target's name.
             work: the function to run. An exception from it is logged.
-            urgent: whether the task precedes all tasks that are not urgent.
-            due: orders tasks of equal urgency, smallest first.
+            due: orders tasks of equal priority, smallest first.
             on_done: is called exactly once: by the worker after `work`, or by the thread that drops
                 the task because the pool is stopped.
         """
-        task = _Task((not urgent, due), next(self._sequence), name, work, on_done)
+        task = _Task(priority, due, next(self._sequence), name, work, on_done)
         with self._condition:
             if not self._stopped:
                 self._push_task(task)
@@ -115,7 +124,7 @@ class WorkerPool:
             self.submit(
                 target.name,
                 partial(lambda target: results.append(work(target)), target),
-                urgent=is_urgent(target.name),
+                priority=TaskPriority.URGENT if is_urgent(target.name) else TaskPriority.ROUTINE,
                 on_done=finished.release,
             )
             count += 1
@@ -138,18 +147,17 @@ class WorkerPool:
     def _push_task(self, task: _Task) -> None:
         """Add a task to the queue, and wake the workers. The caller holds `_condition`."""
         heapq.heappush(self._queue, task)
-        # Wake all workers, because `notify` might only wake the urgent one, which may skip the
-        # task.
+        # Wake all workers, because `notify` might only wake an extra one, which may skip the task.
         self._condition.notify_all()
 
-    def _take_next_task(self, urgent_only: bool) -> _Task | None:  # noqa: FBT001 - a thread's argument
+    def _take_next_task(self, lowest_priority: TaskPriority) -> _Task | None:
         """Wait for a task whose target is free, mark the target as busy, and return the task.
 
         Returns None once the pool is stopped.
         """
         with self._condition:
             while not self._stopped:
-                while self._queue and (self._queue[0].is_urgent or not urgent_only):
+                while self._queue and self._queue[0].priority <= lowest_priority:
                     task = heapq.heappop(self._queue)
                     if task.name not in self._waiting_by_busy_target:
                         self._waiting_by_busy_target[task.name] = []
@@ -158,9 +166,9 @@ class WorkerPool:
                 self._condition.wait()
         return None
 
-    def _run_worker(self, urgent_only: bool) -> None:  # noqa: FBT001 - a thread's argument
+    def _run_worker(self, lowest_priority: TaskPriority) -> None:
         """Run tasks until the pool is stopped. This is the main function of each worker thread."""
-        while (task := self._take_next_task(urgent_only)) is not None:
+        while (task := self._take_next_task(lowest_priority)) is not None:
             try:
                 with self._activity_tracker.track_task(task.name):
                     task.work()

@@ -604,9 +604,14 @@ def acquire_write_permit(attempt: ActionAttempt) -> None:
             a failure.
         ShutdownRequestedError: the process was asked to stop.
     """
+    priority = _PRIORITY_BY_REASON.get(attempt.reason, WritePriority.SCHEDULED)
+    ledger = attempt.observed_ledger.ledger
     try:
-        priority = _PRIORITY_BY_REASON.get(attempt.reason, WritePriority.SCHEDULED)
-        attempt.context.rate_limiter.acquire(WritePriority.URGENT if attempt.urgent else priority)
+        attempt.context.rate_limiter.acquire(
+            WritePriority.URGENT if attempt.urgent else priority,
+            attempt.snapshot.target.name,
+            is_retry=ledger is not None and ledger.failure is not None,
+        )
     except TransientError as error:
         reason = Reason.RATE_LIMITED if error.pauses_writes else Reason.QUEUED
         retry_after = error.retry_after

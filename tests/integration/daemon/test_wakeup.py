@@ -2,16 +2,19 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import replace
 
 import httpx
 import pytest
 
+from rotator.engine.rate_limiter import RateLimiter
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from rotator.web.app import WebApp
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.server import MAX_CONNECTIONS, open_listener, run_server_thread
 from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.fakes.clock import FakeClock
 from tests.support.stand import CALM, PATIENT, eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
@@ -142,6 +145,28 @@ def test_an_upgrade_reaches_an_old_key_even_if_a_poll_read_the_list_first(stand,
     backend.daemon._poll_customers()
     assert backend.ask("acme", version).json()["limit"] == 50
     assert backend.keys("limit") == [50, 50]
+
+
+def test_customers_who_are_asked_about_go_before_bulk_work_that_occupies_all_workers(backend):
+    state = backend.daemon.state
+    bulk = [f"bulk-{number}" for number in range(state.config.daemon.workers + 1)]
+    version = backend.write({customer: {"plan": "free"} for customer in ("acme", *bulk)})
+    for customer in ("acme", *bulk):
+        backend.ask(customer, version)
+    stopped_clock = FakeClock()  # No write's turn ever comes.
+    stopped_clock.sleep = lambda _: state.stop.wait(0.01)
+    limiter = RateLimiter(stopped_clock, 60, state.stop.is_set)
+    limiter.acquire()
+    state.context = replace(state.context, rate_limiter=limiter)
+    version = backend.write({customer: {"plan": "pro"} for customer in bulk})
+    backend.daemon._account_watcher.resync_job.start()
+    eventually(lambda: len(limiter._queue) == len(bulk) - 1, "all workers wait for a permit")
+
+    assert backend.change("acme", state="ended")["problem"]["reason"] == "ended"
+    assert backend.change("new", plan="free")["problem"] is None
+    queued = limiter._queue[-1].target.removeprefix("customers/")
+    assert backend.ask(queued, version).json()["limit"] == 50
+    assert (backend.keys("limit").count(50), backend.keys("disabled").count(True)) == (1, 1)
 
 
 def test_a_safeguard_still_defers_a_stop(backend):

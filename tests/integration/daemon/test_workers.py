@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.core.target import RotationPolicy, SecretRef, Target
 from rotator.daemon.controller.watchdog import ActivityTracker
-from rotator.daemon.controller.workers import WorkerPool
+from rotator.daemon.controller.workers import TaskPriority, WorkerPool
 
 TIMEOUT_SECONDS = 30
 
@@ -33,7 +34,7 @@ def target(name: str) -> Target:
     return Target(name, SecretRef(f"secret/{name}", "KEY"), RotationPolicy())
 
 
-def occupied(workers: WorkerPool, name: str) -> threading.Event:
+def occupied(workers: WorkerPool, name: str, priority=TaskPriority.ROUTINE) -> threading.Event:
     """Keep a worker busy with a target until the returned event is set."""
     started, release = threading.Event(), threading.Event()
 
@@ -41,7 +42,7 @@ def occupied(workers: WorkerPool, name: str) -> threading.Event:
         started.set()
         release.wait(TIMEOUT_SECONDS)
 
-    workers.submit(name, work)
+    workers.submit(name, work, priority=priority)
     assert started.wait(TIMEOUT_SECONDS)
     return release
 
@@ -78,24 +79,32 @@ def test_a_queued_run_of_a_busy_target_does_not_occupy_a_thread(single_worker: W
     workers.stop()
 
 
-def test_urgent_targets_go_first_and_then_those_that_are_due_longest(
-    single_worker: WorkerPool,
-) -> None:
+def test_tasks_run_by_priority_and_then_by_how_long_they_are_due(single_worker):
     release = occupied(single_worker, "busy")
-    order: list[str] = []
+    extras = [occupied(single_worker, name, TaskPriority[name]) for name in ("NEW", "URGENT")]
+    order = []
     finished = threading.Semaphore(0)
-
-    def note(name: str, *, urgent: bool = False, due: float = 0.0) -> None:
+    tasks = [("URGENT", 99), ("AWAITED", 50), ("NEW", 30), ("ROUTINE", 10), ("ROUTINE", 20)]
+    for priority, due in reversed(tasks):
+        work = partial(order.append, (priority, due))
         single_worker.submit(
-            name, lambda: order.append(name), urgent=urgent, due=due, on_done=finished.release
+            f"due-{due}", work, priority=TaskPriority[priority], due=due, on_done=finished.release
         )
-
-    note("later", due=20.0)
-    note("sooner", due=10.0)
-    note("dead", urgent=True, due=99.0)
     release.set()
-    assert all(finished.acquire(timeout=TIMEOUT_SECONDS) for _ in range(3))
-    assert order == ["dead", "sooner", "later"]
+    assert all(finished.acquire(timeout=TIMEOUT_SECONDS) for _ in tasks)
+    assert order == tasks
+    for extra in extras:
+        extra.set()
+
+
+def test_waiting_customers_leave_a_worker_for_an_urgent_task(single_worker):
+    releases = [occupied(single_worker, name, TaskPriority.AWAITED) for name in "ab"]
+    started = threading.Event()
+    single_worker.submit("c", started.set, priority=TaskPriority.AWAITED)
+    releases.append(occupied(single_worker, "suspended", TaskPriority.URGENT))
+    assert not started.is_set()
+    for release in releases:
+        release.set()
 
 
 def test_a_failed_task_does_not_kill_its_worker_thread(single_worker: WorkerPool) -> None:

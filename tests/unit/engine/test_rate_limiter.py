@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from random import Random
 
 import pytest
 
+from rotator.daemon.controller.watchdog import MAX_SECONDS_BETWEEN_CALLS
 from rotator.engine.rate_limiter import MAX_WAIT_SECONDS, RateLimiter, WritePriority
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.errors import ShutdownRequestedError, TransientError
@@ -162,8 +165,11 @@ def test_a_limit_change_does_not_overtake_an_earlier_sign_up() -> None:
         with pytest.raises(ShutdownRequestedError):
             limiter.acquire(WritePriority.LIMIT_CHANGE)
 
+    for _ in range(6):  # uses up the burst
+        limiter.acquire(WritePriority.SIGN_UP)
     clock.sleep = meanwhile  # type: ignore[method-assign]
     limiter.acquire(WritePriority.SIGN_UP)
+    assert clock.monotonic() >= 5
 
 
 def test_the_end_of_the_daily_quota_is_reserved_for_urgent_writes() -> None:
@@ -255,3 +261,103 @@ def test_a_queued_write_gives_up_when_a_long_pause_begins() -> None:
         limiter.acquire()
     assert clock.monotonic() < MAX_WAIT_SECONDS
     assert caught.value.retry_after == pytest.approx(7200)
+
+
+def time_writes(limiter, clock, count, *arguments, **options):
+    times = []
+    for _ in range(count):
+        limiter.acquire(*arguments, **options)
+        times.append(clock.monotonic())
+    return times
+
+
+def test_six_first_keys_burst_and_the_rest_of_an_import_is_paced():
+    clock = FakeClock()
+    limiter = RateLimiter(clock, writes_per_minute=30)
+    limiter.acquire()
+    assert time_writes(limiter, clock, 8, WritePriority.SIGN_UP) == [0] * 6 + [2, 4]
+
+
+@pytest.mark.parametrize("priority", list(WritePriority)[1:])
+def test_a_target_bursts_only_while_it_is_awaited(priority):
+    clock = FakeClock()
+    limiter = RateLimiter(clock, writes_per_minute=30)
+    limiter.add_awaited("acme")
+    assert time_writes(limiter, clock, 20, priority, "acme") == [0] * 20
+    assert time_writes(limiter, clock, 1, priority, "acme", is_retry=True) == [2]
+    limiter.remove_awaited("acme")
+    assert time_writes(limiter, clock, 2, WritePriority.LIMIT_CHANGE, "acme") == [4, 6]
+
+
+def test_an_awaited_cancellation_goes_first_when_the_minute_is_used_up():
+    clock = FakeClock()
+    limiter = RateLimiter(clock, writes_per_minute=30, stopping=lambda: clock.monotonic() > 99)
+    time_writes(limiter, clock, 30)
+
+    def cancel():
+        clock.on_advance = lambda: limiter.add_awaited("acme")  # after it has queued
+        assert time_writes(limiter, clock, 1, WritePriority.ACCESS_ENDED, "acme") == [60]
+
+    clock.on_advance = cancel
+    assert time_writes(limiter, clock, 1, WritePriority.LIMIT_CHANGE) == [62]
+
+
+def test_an_awaited_sign_up_respects_a_pause_and_its_share_of_the_daily_quota():
+    clock = FakeClock()
+    limiter = RateLimiter(clock, writes_per_minute=120, writes_per_day=100)
+    limiter.add_awaited("acme")
+    limiter.throttle(10)
+    assert time_writes(limiter, clock, 3, WritePriority.SIGN_UP, "acme") == [10, 10.5, 11]
+    clock.sleep(60)
+    assert time_writes(limiter, clock, 77, WritePriority.SIGN_UP, "acme") == [71] * 77
+    with pytest.raises(TransientError, match="80 of the account's 100"):
+        limiter.acquire(WritePriority.SIGN_UP, "acme")
+
+
+@pytest.mark.parametrize("maximum", [1, 2, 5, 7, 30, 100])
+@pytest.mark.parametrize("seed", range(5))
+def test_no_60_seconds_have_more_non_urgent_writes_than_the_maximum(maximum, seed):
+    random = Random(seed)
+    clock = FakeClock()
+    limiter = RateLimiter(clock, maximum)
+    limiter.add_awaited("awaited")
+    times = []
+    for _ in range(600):
+        clock.sleep(random.choices([0, 120 / maximum, 90], [200, 30, 1])[0] * random.random())
+        if random.random() < 0.003:
+            limiter.throttle(random.choice([None, 1, 30]))
+        (priority,) = random.choices(list(WritePriority), [1, 50, 50, 50, 50])
+        target = random.choice(["awaited", "other"])
+        with suppress(TransientError):
+            limiter.acquire(priority, target)
+            now = clock.monotonic()
+            if times and target == "other" and priority.name not in ("URGENT", "SIGN_UP"):
+                assert now >= times[-1] + 60 / maximum
+            if priority is not WritePriority.URGENT:
+                times.append(now)
+    spans = [last - first for first, last in zip(times, times[maximum:], strict=False)]
+    assert 60 <= round(min(spans), 6) < 65, (
+        "the run comes close to the maximum, but never exceeds it"
+    )
+
+
+@pytest.mark.parametrize("maximum", [6, 12, 30])
+def test_a_burst_neither_defers_nor_delays_the_rest_of_an_import(maximum):
+    clock = FakeClock()
+    times = time_writes(RateLimiter(clock, maximum), clock, 70, WritePriority.SIGN_UP)
+    assert all(time <= number * 60 / maximum for number, time in enumerate(times))
+
+
+def test_a_write_that_is_always_overtaken_gives_up_before_the_watchdog_intervenes():
+    clock = FakeClock()
+    limiter = RateLimiter(clock, 30, lambda: clock.monotonic() > MAX_SECONDS_BETWEEN_CALLS)
+    limiter.add_awaited("acme")
+
+    def overtake():
+        clock.on_advance = lambda: None
+        limiter.acquire(WritePriority.SIGN_UP, "acme")
+        clock.on_advance = overtake
+
+    overtake()
+    with pytest.raises(TransientError):
+        limiter.acquire(WritePriority.LIMIT_CHANGE)
