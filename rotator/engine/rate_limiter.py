@@ -171,8 +171,8 @@ class RateLimiter:
 
         This starts or extends the backoff that `create_backoff_until` returns for the message.
         """
-        now = self._clock.now()
         with self._lock:
+            now = self._clock.now()
             streak = self._create_rejections.get(
                 error_message, RejectionStreak(now, now)
             ).with_rejection(now)
@@ -183,18 +183,19 @@ class RateLimiter:
             }
             self._create_rejections = {**unexpired, error_message: streak}
 
-    def create_backoff_until(
-        self, error_message: str, target: str, now: datetime
-    ) -> datetime | None:
+    def create_backoff_until(self, error_message: str, target: str) -> datetime | None:
         """Return until when a target backs off whose last create was rejected with this message.
 
         All such targets wait from the latest rejection of any of them, so that one retries on
         behalf of all: each rejected request counts against the daily quota. Returns None if this
-        process has not seen the message.
+        process has not seen the message recently.
         """
         with self._lock:
             streak = self._create_rejections.get(error_message)
-        return streak.compute_retry_time(target, now) if streak is not None else None
+        # Not a snapshot's time: a rejection after that would look as if the clock had been set back.
+        if streak is None or streak.is_expired(self._clock.now()):
+            return None
+        return streak.compute_retry_time(target)
 
     def add_awaited(self, target: str) -> None:
         """Put a target's writes first and let them burst, because a backend waits for them.

@@ -43,18 +43,18 @@ class RejectionStreak:
         """Return whether the latest rejection is over 30 minutes ago, or in the future."""
         return not timedelta() <= now - self.last_rejected_at <= 2 * MAX_CREATE_REJECTED_BACKOFF
 
-    def compute_retry_time(self, name: str, now: datetime) -> datetime:
+    def compute_retry_time(self, name: str) -> datetime:
         """Return when the named target may retry. The wait grows with the streak's duration.
 
         Each target has its own jitter, so one retries first, and its rejection delays the others.
-        If the latest rejection is in the future, the clock was set back, and the result is `now`.
+        The jitter changes with each rejection, so that a target that is always rejected cannot keep
+        the others from retrying.
         """
-        if self.last_rejected_at > now:  # the clock was set back
-            return now
         wait = min(
             max(self.last_rejected_at - self.started_at, BACKOFF_BASE), MAX_CREATE_REJECTED_BACKOFF
         )
-        return self.last_rejected_at + wait - compute_stable_jitter(name, wait / 2)
+        jitter = compute_stable_jitter(f"{name} {self.last_rejected_at}", wait / 2)
+        return self.last_rejected_at + wait - jitter
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,6 +99,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     """
     _require_still_compromised(attempt)
     acquire_write_permit(attempt)
+    _require_no_newer_rejection(attempt)
     # Discard the warnings of the previous rotation.
     attempt.context.fleet.inheritance.pop_warnings(attempt.snapshot.target.name)
     is_served_key_unusable = attempt.urgent and attempt.reason is not Reason.EXPIRING
@@ -209,6 +210,21 @@ def _require_still_compromised(attempt: ActionAttempt) -> None:
             refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, served.hash)
         if not is_compromised(attempt.snapshot_with_current_peers(served.hash), served.hash):
             raise ActionFailedError(Reason.READ_STALE, is_expected=True)
+
+
+def _require_no_newer_rejection(attempt: ActionAttempt) -> None:
+    """Stop a retry if another target has retried on its behalf during the wait for a write permit.
+
+    Raises:
+        ActionFailedError: the backoff that targets share has started again.
+    """
+    snapshot = attempt.snapshot
+    failure = snapshot.ledger.failure
+    if failure is None or snapshot.shared_backoff_until is None or snapshot.request is not None:
+        return
+    until = attempt.context.rate_limiter.create_backoff_until(failure.detail, snapshot.target.name)
+    if until is not None and until > attempt.context.clock.now() and not attempt.urgent:
+        raise ActionFailedError(Reason.READ_STALE, is_expected=True)
 
 
 def _require_writable_secret(attempt: ActionAttempt) -> None:

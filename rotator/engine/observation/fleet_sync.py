@@ -41,9 +41,7 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
     failure = ledger.failure if ledger is not None else None
     backoff_until = None
     if failure is not None and failure.reason in CREATE_REJECTED_REASONS:
-        backoff_until = context.rate_limiter.create_backoff_until(
-            failure.detail, name, snapshot.now
-        )
+        backoff_until = context.rate_limiter.create_backoff_until(failure.detail, name)
     tracked_keys = ledger.list_tracked_keys() if ledger is not None else ()
     refs_by_key = {
         key.hash: {

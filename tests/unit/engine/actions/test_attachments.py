@@ -72,10 +72,8 @@ def test_a_new_key_that_cannot_be_attached_is_abandoned_and_the_old_key_stays() 
     assert ledger is not None
     assert ledger.failure is not None
     assert ledger.failure.reason is Reason.NOT_GUARDED
-    detail, now = ledger.failure.detail, harness.clock.now()
-    assert harness.context.rate_limiter.create_backoff_until(detail, "another", now), (
-        "one tries for all"
-    )
+    detail = ledger.failure.detail
+    assert harness.context.rate_limiter.create_backoff_until(detail, "another"), "one tries for all"
     harness.run_for(4 * HOUR)
     assert not any(
         harness.account.accepts(key_hash) for key_hash in harness.account.keys if key_hash != old
