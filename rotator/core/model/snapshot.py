@@ -278,6 +278,7 @@ class Snapshot:
         served_key_accepted: whether OpenRouter accepts the served value (``GET /key``), or None if
             that was not tested.
         served_by_peers: by hash, the names of other configured targets that serve the key.
+        tracked_by_peers: the listed keys that another target's ledger tracks, or may track.
         last_spending: by hash, the last observed spending of the ledger's keys. It is used for keys
             that have been deleted since.
         known_refs: by hash, all other fields that are known to hold or to have held the key.
@@ -323,6 +324,7 @@ class Snapshot:
     listing: TargetListing | None = None
     served_key_accepted: bool | None = None
     served_by_peers: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    tracked_by_peers: tuple[str, ...] = field(default=(), kw_only=True)
     last_spending: Mapping[str, SpendingReading] = field(default_factory=lambda: EMPTY_MAPPING)
     known_refs: Mapping[str, frozenset[SecretRef]] = field(default_factory=dict)
     unmanaged_refs: Mapping[str, tuple[UnmanagedRef, ...]] = field(default_factory=dict)

@@ -293,7 +293,7 @@ def _plan_clear_unreadable(snapshot: Snapshot) -> Plan | None:
 
 
 def _plan_orphaned_keys(snapshot: Snapshot) -> Plan | None:
-    """Plan to record listed keys that have this target's marker but are not in the ledger.
+    """Plan to record listed keys that have this target's marker but are in no target's ledger.
 
     There are three kinds:
 
@@ -319,6 +319,8 @@ def _plan_orphaned_keys(snapshot: Snapshot) -> Plan | None:
         marker = snapshot.find_own_marker(key)
         if marker is None or ledger.tracks_key(key.hash) or snapshot.served_by_peers.get(key.hash):
             continue
+        if key.hash in snapshot.tracked_by_peers:
+            continue  # for example, a renamed target had this name when it created the key
         if not is_configured and marker.nonce not in attempted_nonces:
             continue  # for an unconfigured target, only clean up after interrupted attempts
         if not is_untracked(snapshot, key):

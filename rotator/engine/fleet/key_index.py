@@ -254,6 +254,12 @@ class KeyIndex:
             unmanaged = self.unmanaged_references(key_hash)
             return frozenset((*self._entries_by_key.get(key_hash, ()), *unmanaged.values()))
 
+    def is_tracked_by_peer(self, key_hash: str, target: str) -> bool:
+        """Return whether another target, configured or not, serves a key or has it in its ledger."""
+        with self._lock:
+            listing = self.targets_listing_key(key_hash) - {target}
+            return bool(listing or self.other_targets_serving(key_hash, target))
+
     def is_tracked_by_configured_target(self, key_hash: str) -> bool:
         """Return whether a configured target serves a key, or has a ledger entry for it."""
         with self._lock:

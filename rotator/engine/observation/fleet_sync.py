@@ -30,10 +30,8 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
     ledger = snapshot.observed_ledger.ledger
     if ledger is not None:
         fleet.index.record_ledger_entries(snapshot.target, ledger)
-    hashes = {
-        *iter_target_key_hashes(snapshot),
-        *(snapshot.listing.keys if snapshot.listing else ()),
-    }
+    listed = snapshot.listing.keys if snapshot.listing else ()
+    hashes = {*iter_target_key_hashes(snapshot), *listed}
     snapshot = replace(
         snapshot, peer_entries=fleet.index.peer_entries(name, hashes) or EMPTY_MAPPING
     )
@@ -55,6 +53,7 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
     return replace(
         snapshot,
         served_by_peers=fleet.index.find_shared_keys(name, hashes) or EMPTY_MAPPING,
+        tracked_by_peers=tuple(key for key in listed if fleet.index.is_tracked_by_peer(key, name)),
         last_spending=get_last_spending(context, ledger),
         known_refs={
             key_hash: frozenset(fields) for key_hash, fields in refs_by_key.items() if fields

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from rotator.core.model.actions import NeedServedKeyProbe, Plan
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.plan import plan_target
+from rotator.core.reasons import Reason
 from rotator.engine.context import Context
+from rotator.engine.observation.fleet_sync import sync_with_fleet
 from rotator.engine.observation.observe import Observation, satisfy_needs
+from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
 from rotator.errors import TransientError
 
 _MAX_OBSERVATION_ROUNDS = 12
@@ -22,6 +28,9 @@ def resolve_plan(context: Context, observation: Observation) -> Plan:
     """
     for _ in range(_MAX_OBSERVATION_ROUNDS):
         plan = plan_target(observation.snapshot)
+        if plan.reason is Reason.ORPHANED and plan.action is not None:
+            observation.snapshot = _find_owners_of_orphans(context, observation.snapshot)
+            plan = plan_target(observation.snapshot)
         if not plan.needs:
             return plan
         needs_probe = any(isinstance(need, NeedServedKeyProbe) for need in plan.needs)
@@ -35,3 +44,22 @@ def resolve_plan(context: Context, observation: Observation) -> Plan:
     raise TransientError(
         "rotator", "plan", f"no final plan after {_MAX_OBSERVATION_ROUNDS} observations"
     )
+
+
+def _find_owners_of_orphans(context: Context, snapshot: Snapshot) -> Snapshot:
+    """Return the snapshot after reading the other ledgers that may track its apparent orphans.
+
+    If a ledger is unavailable, the orphans are left to a later listing. A target without a key still
+    takes them, because its next key inherits their limit.
+    """
+    is_emergency = snapshot.request is not None and snapshot.request.compromised
+    # An emergency cannot wait for these reads, and a customer is never renamed.
+    if snapshot.listing is None or is_emergency or snapshot.target.is_customer:
+        return snapshot
+    listed = tuple(snapshot.listing.keys)
+    is_uncertain = observe_stale_peers(context, snapshot.target.name, listed) or isinstance(
+        scan_peer_ledgers(context), TransientError
+    )
+    if is_uncertain and snapshot.served is not None:
+        return replace(snapshot, tracked_by_peers=listed)
+    return sync_with_fleet(context, snapshot)

@@ -72,7 +72,7 @@ def decide_keys(
     """
     ledger = snapshot.observed_ledger.ledger or build_empty_ledger(snapshot)
     awaits_hook = ledger.is_delivery_pending and _may_await_hook(snapshot, hooks)
-    entries = {entry.hash: entry for entry in _list_entries(snapshot, ledger, account)}
+    entries = {entry.hash: entry for entry in _list_entries(context, snapshot, ledger, account)}
     # Without `revoke`, the ledger of the former name retires the old keys from before a rename.
     if revoke and not _has_other_owner(context, snapshot.target):
         for former in context.fleet.index.list_former_keys(snapshot.target, ledger):
@@ -132,13 +132,16 @@ def _is_inherited(snapshot: Snapshot, peer: PeerEntry) -> bool:
 
 
 def _list_entries(
-    snapshot: Snapshot, ledger: Ledger, account: Mapping[str, IssuedKey]
+    context: Context, snapshot: Snapshot, ledger: Ledger, account: Mapping[str, IssuedKey]
 ) -> Iterator[TrackedKey]:
     """Yield the ledger's keys, and those that only the secret or their name links to the target."""
     yield from ledger.list_tracked_keys()
+    target = snapshot.target
     for key in account.values():
-        is_own = _is_in_secret(snapshot, key.hash) or snapshot.find_own_marker(key) is not None
-        if is_own and not ledger.tracks_key(key.hash):
+        is_marked = snapshot.find_own_marker(key) is not None
+        if is_marked and target.is_configured:  # A renamed target may have had this name before.
+            is_marked = not context.fleet.index.is_tracked_by_peer(key.hash, target.name)
+        if (is_marked or _is_in_secret(snapshot, key.hash)) and not ledger.tracks_key(key.hash):
             yield build_retiring_key(key, ledger.secret, since=snapshot.now, why=Reason.ORPHANED)
 
 

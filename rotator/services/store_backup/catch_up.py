@@ -144,7 +144,7 @@ class _CatchUp:
         for error in account.workspace_errors.values():
             if not isinstance(error, RejectedError):  # A partial listing would hide newer keys.
                 raise error
-        self._marked = account.keys_by_target
+        self._marked = self._drop_keys_of_others(account.keys_by_target)
         self._keys: dict[str, IssuedKey | None] = dict(account.keys)
         self._owners = {
             key_hash: name
@@ -183,6 +183,18 @@ class _CatchUp:
         if any(map(self._works, untracked)):
             self._report.forgotten = sorted(name for name in newer if not parse_customer_ref(name))
         return self._report
+
+    def _drop_keys_of_others(self, marked: Mapping[str, Iterable[str]]) -> dict[str, list[str]]:
+        """Return each name's marked keys without those that only other ledgers track.
+
+        The markers of a renamed target's keys have its former name.
+        """
+        tracked = {key for name in self._ledgers for key in self._list_tracked(name)}
+        own = {
+            name: [key for key in hashes if key not in tracked or key in self._list_tracked(name)]
+            for name, hashes in marked.items()
+        }
+        return {name: hashes for name, hashes in own.items() if hashes}
 
     def _list_kept_secrets(self) -> set[str]:
         """Return the paths at which applications may read a working key of a removed target."""
