@@ -474,7 +474,7 @@ def test_the_write_permit_is_acquired_before_the_claim() -> None:
     harness = EngineHarness()
     old, _ = quarantined(harness)
     claimed: list[bool] = []
-    harness.context.rate_limiter.acquire = lambda *_: claimed.append(  # type: ignore[method-assign]
+    harness.context.rate_limiter.acquire = lambda *_, **__: claimed.append(  # type: ignore[method-assign]
         current_ledger(harness).claim is not None
     )
     roll_back(harness, old)

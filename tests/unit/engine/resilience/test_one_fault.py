@@ -16,7 +16,6 @@ from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.retire import _freshness_window_seconds
 from rotator.engine.observation.observe import observe
-from rotator.engine.rate_limiter import WritePriority
 from rotator.errors import TransientError
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, target
@@ -296,7 +295,7 @@ def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
     obtain = harness.context.rate_limiter.acquire
     waited: list[str] = []
 
-    def queue(priority: WritePriority = WritePriority.SCHEDULED) -> None:
+    def queue(*arguments, **options) -> None:
         if not waited:
             waited.append(deed)
             harness.clock.advance(timedelta(seconds=10 if deed == "at most" else 11))
@@ -306,7 +305,7 @@ def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
                 del harness.account.keys[old.hash]
             if deed == "enabled":
                 harness.account.change(old.hash, disabled=False)
-        obtain(priority)
+        obtain(*arguments, **options)
 
     monkeypatch.setattr(harness.context.rate_limiter, "acquire", queue)
     before = len(harness.faults.calls)
