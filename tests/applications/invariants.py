@@ -142,7 +142,7 @@ class Checker:
             self._delayed.add(application)
 
     def run_and_check(self, applications: Collection[Application]) -> None:
-        """Make a scheduled run, and check all invariants. `status` runs only to report a problem."""
+        """Make a scheduled run, and check all invariants. `status` runs only if it is needed."""
         held = {app.target for app in applications if app.target.hold_ends}
         protected = {target: self._list_working_keys(target) for target in held}
         self._machine.rotator("run", "--once")
@@ -162,6 +162,8 @@ class Checker:
                 self._check_limit(application.target)
             if application.target.setup is not Setup.PUSHED:
                 self._check_file(application, status)
+            if application.target.has_reused_name:
+                self._check_own_keys(application.target, status)
             self.check_restarts(application)
         self._check_old_keys(status)
 
@@ -182,6 +184,16 @@ class Checker:
                     f"{target.name} spent {spent}, and {key_hash(key)[:12]} has {remaining} left"
                 )
                 self._report("a limit counts each key's spending once", detail)
+
+    def _check_own_keys(self, target: Target, status: Callable[[], tuple[int, dict]]) -> None:
+        for key in {*self._served.values(), *self._replaced_at} - self._list_keys(target):
+            if (
+                self._machine.works(key)
+                and f"/{target.name}/" in self._machine.look_up(key)["name"]
+            ):
+                rows = [row for row in status()[1]["targets"] if row["name"] == target.name]
+                if key_hash(key) in json.dumps(rows):
+                    self._report("a reused name takes no key of the renamed target", target.name)
 
     def _check_file(self, application: Application, status: Callable[[], tuple[int, dict]]) -> None:
         key = read_active_key(application.env_file)

@@ -62,10 +62,11 @@ class Target:
     """A target, which has two applications if they share its key.
 
     Attributes:
-        secret: its first name, which its file in the store keeps.
+        secret: the name of its file in the store, which a rename does not change.
         former_name: the name before a rename, while its hooks still have it; or "".
         hold_ends: when the owner releases its hold, or None if it has none.
         revoked_at: when one of its keys last leaked, or None.
+        has_reused_name: whether it took the former name of a renamed target.
     """
 
     name: str
@@ -74,6 +75,7 @@ class Target:
     former_name: str = ""
     hold_ends: datetime | None = None
     revoked_at: datetime | None = None
+    has_reused_name: bool = False
 
 
 @dataclass(eq=False)

@@ -36,13 +36,19 @@ class Owner:
         self._checker = checker
         self._random = random
         self._numbers = count(1)
+        self._reused_names: set[str] = set()
+        self._held_names: set[str] = set()
         self.applications: list[Application] = []
 
-    def install(self, setup: Setup, traffic: Traffic) -> None:
+    def install(self, setup: Setup, traffic: Traffic, reused_name: str = "") -> None:
         """Start a new application with a key from the console or from its peer, and add it."""
         name = f"{traffic}{next(self._numbers)}"
         peer = next((app for app in self.applications if app.target.setup is setup), None)
-        target = peer.target if peer else Target(name, name, setup)
+        target = (
+            peer.target
+            if peer
+            else Target(reused_name or name, name, setup, has_reused_name=bool(reused_name))
+        )
         now = self._machine.clock()
         application = Application(target, self._machine.home / name, traffic, last_request=now)
         application.directory.mkdir()
@@ -51,11 +57,14 @@ class Owner:
         options = [application.env_file, "--restart", RESTART]
         if setup is Setup.PUSHED:
             replaced = key_hash(application.loaded_key)
-            options = ["--name", name, "--push", PUSH, "--replaces", replaced]
+            options = ["--name", target.name, "--push", PUSH, "--replaces", replaced]
         elif setup is Setup.LIMITED:
-            options += ["--limit", MONTHLY_LIMIT]
+            options += ["--name", target.name, "--limit", MONTHLY_LIMIT]
+        secrets = self._machine.list_served_keys().keys()
         with chdir(application.directory):
             self._run("add", *options)
+        if reused_name:
+            (target.secret,) = self._machine.list_served_keys().keys() - secrets
         self.applications.append(application)
 
     def act(self) -> bool:
@@ -113,8 +122,10 @@ class Owner:
                 )
             case "rename":
                 target.former_name = target.name
-                is_first_name = target.name == target.secret
-                target.name = f"renamed{next(self._numbers)}" if is_first_name else target.secret
+                if target.hold_ends:  # The former name keeps the hold, so `add` refuses that name.
+                    self._held_names.add(target.name)
+                may_return = target.secret not in (target.name, *self._reused_names)
+                target.name = target.secret if may_return else f"renamed{next(self._numbers)}"
                 self._edit_config(f'name = "{target.former_name}"', f'name = "{target.name}"')
             case "delete":
                 shutil.rmtree(application.directory)
@@ -146,8 +157,11 @@ class Owner:
             case "rename":
                 advice = self._read_advice(target, "deliver")
                 self._edit_config(f'["{target.former_name}"]', f'["{target.name}"]')
+                former_name = target.former_name
                 target.former_name = ""
                 self._follow(target, advice)
+                if self._random.random() < 0.6 and former_name not in self._held_names:
+                    self._reuse_name(former_name, target)
             case "delete":
                 self._remove(application)
             case _:
@@ -161,6 +175,19 @@ class Owner:
                 if self._is_failing(target):
                     self._follow(target, self._read_advice(target, "deliver"))
         self._allow_restarts(target)
+
+    def _reuse_name(self, name: str, renamed: Target) -> None:
+        """Replace another application with a new one that takes a renamed target's former name."""
+        for application in self.applications:
+            target = application.target
+            is_busy = application.change or target.hold_ends or target is renamed
+            if target.setup is not Setup.SHARED and not is_busy:
+                self._machine.note(f"{application}: replaced by a new {name}")
+                self._reused_names.add(name)
+                self.applications.remove(application)
+                self._run("remove", target.name, "--yes", "--revoke")
+                self.install(target.setup, application.traffic, name)
+                return
 
     def _has_served_key(self, application: Application) -> bool:
         served = self._machine.list_served_keys()[application.target.secret]

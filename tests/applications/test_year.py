@@ -7,6 +7,6 @@ from tests.support.tiers import FULL
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 21 if FULL else 3))
+@pytest.mark.parametrize("seed", range(1, 21) if FULL else (1, 3))  # Seed 3 reuses a name.
 def test_applications_keep_working_through_a_year_of_changes(seed, tmp_path):
     assert live_through_year(seed, tmp_path.resolve()) == {}
