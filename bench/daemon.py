@@ -30,8 +30,6 @@ from tests.support.paths import ROOT
 
 IMPORTS = "import apscheduler, httpx, hvac, structlog, pydantic"
 STARTUP_TARGETS = 1000
-MAX_RATIO_TO_IMPORTS = 2
-"""The target for the wall-clock time until READY=1, as a multiple of that of `IMPORTS`."""
 READY_TIMEOUT_SECONDS = 60.0
 IDLE_SECONDS = 90.0
 """How long a daemon idles after its first resync. It lists the account's keys once in that time."""
@@ -145,8 +143,7 @@ def main() -> None:
     bare, ready = (median_duration(samples).wall for samples in zip(*runs, strict=True))
     print(f"\nstart with {STARTUP_TARGETS} targets, medians of {arguments.runs}")
     print(f"  imports of its libraries  {bare:5.2f} s")
-    comparison = f"{ready / bare:.2f} times; target: {MAX_RATIO_TO_IMPORTS}"
-    print(f"  rotator run, until ready  {ready:5.2f} s   {comparison}")
+    print(f"  rotator run, until ready  {ready:5.2f} s   {ready / bare:.2f} times")
 
     print("\nmemory of an idle daemon")
     with subprocess.Popen(

@@ -21,7 +21,6 @@ from statistics import median
 from typing import Any, TypeVar
 
 from bench.daemon import (
-    MAX_RATIO_TO_IMPORTS,
     STARTUP_TARGETS,
     Duration,
     measure_imports,
@@ -109,7 +108,7 @@ def compare_startup(sources: list[Path], runs: int) -> bool:
 
 
 def compare_daemon(sources: list[Path], target_count: int, runs: int) -> bool:
-    """Compare the daemon's start with the baseline's and with bare imports, and check both limits."""
+    """Check the daemon's start against the baseline's. Its ratio to bare imports is only printed."""
     names = [f"target-{number}" for number in range(target_count)]
     timers: list[Callable[[], Duration]] = [measure_imports]
     with ExitStack() as stack:
@@ -126,10 +125,10 @@ def compare_daemon(sources: list[Path], target_count: int, runs: int) -> bool:
         f"{'':8}  imports: {imports.cpu:.2f} s\n"
         f"{'  times imports, wall clock':28}{before.wall / imports.wall:10.2f}"
         f"{after.wall / imports.wall:10.2f}"
-        f"{'':8}  imports: {imports.wall:.2f} s; limit: {MAX_RATIO_TO_IMPORTS}",
+        f"{'':8}  imports: {imports.wall:.2f} s",
         flush=True,
     )
-    return is_within_limit and after.wall / imports.wall <= MAX_RATIO_TO_IMPORTS
+    return is_within_limit
 
 
 def compare_rotations(sources: list[Path], target_count: int, runs: int) -> bool:

@@ -3,7 +3,8 @@
 python -m bench.sign_up [--customers 10000] [--replicas 2] [--no-baseline]
 
 The daemons have default settings and a real Vault. The same run measures the direct call to
-OpenRouter, and 0.7.0, which only polls. It fails if a median is above a tenth of that of 0.7.0.
+OpenRouter, and 0.8.0, which spaces all writes evenly. It fails if a single change is slower than with
+0.8.0, if six sign-ups take over a fifth of that version's time, or if a customer waits for bulk work.
 A sign-up counts as done once OpenRouter has accepted the key that the backend read from Vault.
 """
 
@@ -21,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from functools import partial
-from itertools import cycle
+from itertools import count, cycle
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,7 @@ import httpx
 
 from bench.customers import NEVER_SET
 from bench.fleet import GROUP, customer_id
+from bench.release import prepare_source, run_in_turns
 from bench.servers import FIELD, Servers
 from rotator.sandbox.openrouter.records import key_hash
 from rotator.sandbox.server import Sandbox
@@ -46,8 +48,14 @@ listen = "127.0.0.1:0"
 allowances = {{ env = "BENCH_VAULT_TOKEN" }}
 """
 SAMPLES = 5
-MAX_RATIO = 0.1
-POLL_SECONDS = 15.0
+"""The default safeguard would defer a sixth suspension in a list of 50 customers."""
+BASELINE = 8
+MAX_BURST_RATIO = 0.2
+RESOLUTION_SECONDS = 0.025
+"""A waiting request checks for its result every 0.02 seconds, so a smaller difference is chance."""
+WRITES_PER_MINUTE = 30
+PENDING_CHANGES = 200
+MAX_WRITES_AHEAD = 3
 IDLE_SECONDS = 2.5
 """Longer than the default interval between two writes to OpenRouter."""
 
@@ -128,10 +136,25 @@ class Backend:
         self.write_and_ask(customer_id(number), {"plan": "pro"})
         wait_until(lambda: self.get_record(key)["limit_remaining"] > 0)
 
-    def suspend(self, number: int) -> None:
+    def stop(self, state: str, number: int) -> None:
         key = self.read_key(customer_id(number))
-        self.write_and_ask(customer_id(number), {"state": "suspended"})
+        self.write_and_ask(customer_id(number), {"state": state})
         wait_until(lambda: self.get_record(key)["disabled"])
+
+    def sign_up_six(self) -> None:
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(self.sign_up, range(SAMPLES, SAMPLES + 6)))
+
+    def count_upgraded_keys(self) -> int:
+        return sum(key["limit"] == 50 for key in self.sandbox.account.all_keys())
+
+    def write_all(self, size: int, plan: str) -> None:
+        """Replace both customer lists, with half of the customers in each."""
+        halves = {"more-customers": range(size // 2), "customers": range(size // 2, size)}
+        for path, numbers in halves.items():
+            self.call_vault(
+                "POST", path, {customer_id(number): {"plan": plan} for number in numbers}
+            )
 
     def call_directly(self, method: str, path: str, body: object) -> Any:
         headers = {"Authorization": self.authorization}
@@ -175,11 +198,7 @@ def run_daemons(backend: Backend, source: Path, size: int, replicas: int) -> Ite
         [*command, "customer", "add", customers[0], "--plan", "standard"], check=True, **options
     )
     backend.copy_customer(customers[0], customers[1:])
-    for path, listed in (
-        ("more-customers", customers[: size // 2]),
-        ("customers", customers[size // 2 :]),
-    ):
-        backend.call_vault("POST", path, {customer: {"plan": "standard"} for customer in listed})
+    backend.write_all(size, "standard")
     for customer in customers[:SAMPLES]:
         backend.sandbox.account.spend(key_hash(backend.read_key(customer)), 20.0)
     with ExitStack() as stack:
@@ -202,20 +221,56 @@ def has_resynced(log: Path) -> bool:
     return '"event":"resync"' in log.read_text()
 
 
-def measure_daemon(source: Path, size: int, replicas: int, pauses: list[float]) -> list[float]:
-    """Return the medians of the three changes, and the time for six simultaneous sign-ups."""
-    results = []
-    with start_backend() as backend, run_daemons(backend, source, size, replicas):
-        for change in (backend.sign_up, backend.upgrade, backend.suspend):
-            samples = []
-            for number, pause in enumerate(pauses):
-                NEVER_SET.wait(pause)
-                samples.append(measure(partial(change, number)))
-            results.append(statistics.median(samples))
-        NEVER_SET.wait(statistics.median(pauses))
-        with ThreadPoolExecutor(6) as pool:
-            results.append(measure(lambda: list(pool.map(backend.sign_up, range(10, 16)))))
-    return results
+def measure_when_idle(change: Callable[[int], None], numbers: Iterator[int]) -> float:
+    NEVER_SET.wait(IDLE_SECONDS)
+    return measure(partial(change, next(numbers)))
+
+
+def measure_daemons(sources: list[Path], size: int, replicas: int) -> list[list[float]]:
+    """Return each version's medians of the three changes, and its time for six sign-ups at once."""
+    with ExitStack() as stack:
+        backends = [stack.enter_context(start_backend()) for _ in sources]
+        for backend, source in zip(backends, sources, strict=True):
+            stack.enter_context(run_daemons(backend, source, size, replicas))
+        columns = []
+        for changes in (
+            [backend.sign_up for backend in backends],
+            [backend.upgrade for backend in backends],
+            [partial(backend.stop, "suspended") for backend in backends],
+        ):
+            timers = [partial(measure_when_idle, change, count()) for change in changes]
+            columns.append(list(map(statistics.median, run_in_turns(timers, SAMPLES))))
+        NEVER_SET.wait(6 * IDLE_SECONDS)  # The minute must have room for six writes.
+        columns.append([measure(backend.sign_up_six) for backend in backends])
+    return [list(row) for row in zip(*columns, strict=True)]
+
+
+def count_writes_ahead() -> list[int]:
+    """Return how many pending limit changes precede a simultaneous sign-up and cancellation."""
+    size = PENDING_CHANGES + WRITES_PER_MINUTE
+    with start_backend() as backend, run_daemons(backend, ROOT, size, 1):
+        backend.write_all(size, "pro")
+        # The worst case: the bulk work has used up the minute, so that no burst is possible.
+        wait_until(lambda: backend.count_upgraded_keys() >= WRITES_PER_MINUTE, 0.1)
+        before = backend.count_upgraded_keys()
+
+        def count_during(change: Callable[[int], None]) -> int:
+            change(size // 2 - 1)
+            return backend.count_upgraded_keys() - before
+
+        with ThreadPoolExecutor(2) as pool:
+            return list(pool.map(count_during, (backend.sign_up, partial(backend.stop, "ended"))))
+
+
+def compare(current: list[float], baseline: list[float]) -> Iterator[str]:
+    """Print the baseline and the ratios, and yield each limit that is exceeded."""
+    pairs = list(zip(current, baseline, strict=True))
+    print_row("0.8.0", baseline)
+    print_row("ratio", [seconds / before for seconds, before in pairs])
+    if any(seconds > before + RESOLUTION_SECONDS for seconds, before in pairs[:-1]):
+        yield "a single change is slower than with 0.8.0"
+    if current[-1] > MAX_BURST_RATIO * baseline[-1]:
+        yield f"six sign-ups took more than {MAX_BURST_RATIO} times as long as with 0.8.0"
 
 
 def measure_direct_calls() -> list[float]:
@@ -239,25 +294,28 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--customers", type=int, default=100)
     parser.add_argument("--replicas", type=int, default=1)
-    parser.add_argument("--no-baseline", action="store_true", help="do not measure 0.7.0")
+    parser.add_argument("--no-baseline", action="store_true", help="do not measure 0.8.0")
     arguments = parser.parse_args()
     size = arguments.customers
     columns = ("sign-up", "upgrade", "suspension", "six sign-ups")
     print(f"{'seconds':12}" + "".join(f"{column:>14}" for column in columns))
     print_row("direct call", measure_direct_calls())
-    current = measure_daemon(ROOT, size, arguments.replicas, [IDLE_SECONDS] * SAMPLES)
-    print_row("rotator", current)
-    if arguments.no_baseline:
-        return
-    # A change ends just after a poll, so these pauses spread the writes evenly between two polls.
-    pauses = [POLL_SECONDS * (number + 0.5) / SAMPLES for number in range(SAMPLES)]
     with tempfile.TemporaryDirectory() as folder:
-        baseline = measure_daemon(unpack(7, Path(folder)), size, arguments.replicas, pauses)
-    print_row("0.7.0", baseline)
-    ratios = [seconds / before for seconds, before in zip(current, baseline, strict=True)]
-    print_row("ratio", ratios)
-    if max(ratios[:3]) > MAX_RATIO:
-        raise SystemExit(f"a single change took more than {MAX_RATIO} times as long as with 0.7.0")
+        sources = [prepare_source(ROOT)]
+        if not arguments.no_baseline:
+            sources.append(prepare_source(unpack(BASELINE, Path(folder))))
+        current, *baselines = measure_daemons(sources, size, arguments.replicas)
+    print_row("rotator", current)
+    failures = list(compare(current, baselines[0])) if baselines else []
+    sign_up, cancellation = count_writes_ahead()
+    print(
+        f"of {PENDING_CHANGES} pending limit changes, a sign-up waited for {sign_up}, "
+        f"and a cancellation for {cancellation}"
+    )
+    if max(sign_up, cancellation) + 1 > MAX_WRITES_AHEAD:  # One also waits for the other.
+        failures.append(f"a customer waited for more than {MAX_WRITES_AHEAD} other writes")
+    if failures:
+        raise SystemExit("\n".join(failures))
 
 
 if __name__ == "__main__":
