@@ -432,7 +432,14 @@ def create_runtime(
     local_resolver = SecretResolver(os.environ)
     table = config.backend
     backend = (
-        VaultBackend(table, clock, wait_budget, local_resolver, config.daemon.workers)
+        VaultBackend(
+            table,
+            clock,
+            wait_budget,
+            local_resolver,
+            config.daemon.workers,
+            is_daemon=mode == Mode.RUN,
+        )
         if isinstance(table, VaultConfig)
         else EmbeddedBackend(
             table,

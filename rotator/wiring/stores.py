@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from rotator.adapters.embedded.store import EmbeddedSettings
     from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSecretStore
 
+_MAX_ELECTION_SECONDS = 60.0
+
 
 class StoreBackend(ABC):
     """Both store ports, and the operations in which the stores differ. Call `close` when done.
@@ -107,12 +109,15 @@ class VaultBackend(StoreBackend):
         wait_budget: WaitBudget,
         resolver: SecretResolver,
         workers: int,
+        *,
+        is_daemon: bool,
     ) -> None:
         """Create the client and the ports, without sending a request.
 
         Args:
             resolver: reads the credentials that are needed to reach Vault.
             workers: the number of threads that reconcile targets.
+            is_daemon: whether the process lives long enough to see an election end.
         """
         from rotator.adapters.vault import (
             VaultClient,
@@ -138,6 +143,7 @@ class VaultBackend(StoreBackend):
             clock,
             threads=workers + 4,  # Extra threads for startup, resync and reload.
             patience=wait_budget,
+            election_seconds=_MAX_ELECTION_SECONDS if is_daemon else 0.0,
         )
         self.secrets = VaultSecretStore(self.vault)
         self.ledgers = VaultLedgerStore(self.vault, table.state)

@@ -106,6 +106,7 @@ class VaultClient:
         *,
         threads: int = 16,
         patience: WaitBudget | None = None,
+        election_seconds: float = 0.0,
     ) -> None:
         """Validate the settings. Nothing is sent, not even a login, before the first call.
 
@@ -113,12 +114,13 @@ class VaultClient:
             login: how to obtain a token.
             threads: the size of the connection pool.
             patience: limits the total time spent on unanswered requests and on replication lag.
+            election_seconds: how long standbys must redirect before errors question the address.
 
         Raises:
             ConfigurationError: a certificate, its key or the proxy URL is unusable.
         """
         patience = patience or WaitBudget()
-        self._connection = VaultConnection(settings, threads, clock, patience)
+        self._connection = VaultConnection(settings, threads, clock, patience, election_seconds)
         self.consistency = ReadConsistency(clock, patience, self._connection.reconnect)
         self._token_manager = VaultTokenManager(login, self._connection, clock)
         self._login = login
@@ -333,7 +335,7 @@ class VaultClient:
         Raises:
             TransientError: there is no response, the response is not from Vault, or Vault is not
                 initialized.
-            RejectedError: the request was redirected.
+            RejectedError: a proxy redirected the request.
         """
         operation = "check health"
         skipped = False

@@ -27,6 +27,7 @@ from urllib3.exceptions import ConnectTimeoutError, HTTPError, NewConnectionErro
 
 from rotator.adapters.vault.errors import (
     SERVICE,
+    STANDBY_REDIRECT_STATUS,
     RawVaultResponse,
     VaultResponse,
     ambiguous_response_error,
@@ -34,7 +35,7 @@ from rotator.adapters.vault.errors import (
     is_node_unavailable,
 )
 from rotator.adapters.vault.throttle import QuotaThrottle
-from rotator.errors import ConfigurationError, ServiceError
+from rotator.errors import ConfigurationError, Problem, ServiceError
 from rotator.network.connector import DEPRIORITIZED_ADDRESSES, connect
 from rotator.network.deadline import DeadlineResponse
 from rotator.network.tls import FileSignature, read_file_signature
@@ -93,7 +94,12 @@ class VaultConnection:
     """A pool of persistent connections to one Vault, shared by all threads."""
 
     def __init__(
-        self, settings: VaultSettings, pool_size: int, clock: Clock, wait_budget: WaitBudget
+        self,
+        settings: VaultSettings,
+        pool_size: int,
+        clock: Clock,
+        wait_budget: WaitBudget,
+        election_seconds: float,
     ) -> None:
         """Validate the settings, without connecting.
 
@@ -106,6 +112,9 @@ class VaultConnection:
         self._wait_budget = wait_budget
         self._avoided_nodes: tuple[str, ...] = ()
         self._cluster_down = False
+        self._election_seconds = election_seconds
+        # For reads and writes separately, because a standby may serve reads itself.
+        self._redirected_since: dict[bool, float] = {}
         self._throttle = QuotaThrottle(clock, wait_budget)
         self._timeout = settings.timeout.total_seconds()
         self._tls_file_signatures = self._stat_tls_files()
@@ -180,9 +189,21 @@ class VaultConnection:
         # While no node works, each request makes one attempt, so that an outage does not multiply
         # the load. A write tries only one node, so it cannot show that the whole cluster is down.
         self._cluster_down = unavailable and (self._cluster_down or not changes)
+        if error is not None and error.status == STANDBY_REDIRECT_STATUS:
+            raise self._withhold_early_advice(error, changes=changes)
+        self._redirected_since.pop(changes, None)
         if isinstance(result, ServiceError):
             raise result
         return result
+
+    def _withhold_early_advice(self, redirect: ServiceError, *, changes: bool) -> ServiceError:
+        """Return the error without its advice about the address, while an election explains it."""
+        now = self._clock.monotonic()
+        if now - self._redirected_since.setdefault(changes, now) >= self._election_seconds:
+            return redirect
+        return ambiguous_response_error(
+            redirect.operation, Problem(redirect.detail), changes=changes, status=redirect.status
+        )
 
     def _send_once(
         self,

@@ -30,6 +30,9 @@ from rotator.network.urls import format_origin
 
 SERVICE = "vault"
 
+STANDBY_REDIRECT_STATUS = 307
+"""A standby redirects a request that it cannot forward, for example during an election."""
+
 _CAS_MISMATCH_MESSAGE = "check-and-set parameter did not match the current version"
 _RETRYABLE_STATUSES = {412, 429, 472, 473, 474, 501}
 """Statuses that Vault returns before it does anything: lagging, throttled, standby, uninitialized.
@@ -38,7 +41,7 @@ _RETRYABLE_STATUSES = {412, 429, 472, 473, 474, 501}
 forwarded the request.
 """
 
-_NODE_UNAVAILABLE_STATUSES = frozenset({307, 412, 472, 473, 474, 501, 503})
+_NODE_UNAVAILABLE_STATUSES = frozenset({STANDBY_REDIRECT_STATUS, 412, 472, 473, 474, 501, 503})
 """Statuses meaning that this node cannot serve the request, but another node may.
 
 The node redirects to the active node, lags behind it, has lost it, is a standby or a secondary, is
@@ -128,15 +131,7 @@ def interpret_response(
     if 200 <= status < 300 and (document is not None or (changes and status == 204)):
         return response
     if 300 <= status < 400:
-        location = format_origin(raw.headers.get("Location"))
-        # A standby also redirects if it forwarded a write and lost the active node's response.
-        return (OutcomeUnknownError if changes else RejectedError)(
-            SERVICE,
-            operation,
-            f"redirected to {location}, where the token is not sent",
-            "set vault.address to the active node or to a load balancer that finds it",
-            status=status,
-        )
+        return _build_redirect_error(operation, raw, changes=changes)
     if status == 413:
         return TooLargeError(SERVICE, operation, "the request is too large", status=status)
     errors = response.document.get("errors")
@@ -180,6 +175,19 @@ def interpret_response(
     if status < 500:
         return RejectedError(SERVICE, operation, *problem, status=status)
     return ambiguous_response_error(operation, problem, changes=changes, status=status)
+
+
+def _build_redirect_error(operation: str, raw: RawVaultResponse, *, changes: bool) -> ServiceError:
+    """Return the error for a redirect. Only a standby's can end without an operator."""
+    location = format_origin(raw.headers.get("Location"))
+    cause = f"redirected to {location}, where the token is not sent"
+    advice = "set vault.address to the active node or to a load balancer that finds it"
+    if raw.status != STANDBY_REDIRECT_STATUS:
+        error_type = OutcomeUnknownError if changes else RejectedError
+        return error_type(SERVICE, operation, cause, advice, status=raw.status)
+    # A standby also redirects if it forwarded a write and lost the active node's response.
+    problem = Problem(cause, f"unless Vault is electing a leader, {advice}")
+    return ambiguous_response_error(operation, problem, changes=changes, status=raw.status)
 
 
 def _describe_error_message(message: str, raw: RawVaultResponse, endpoint: str) -> Problem:

@@ -72,7 +72,7 @@ def test_a_write_with_a_malformed_response_has_an_unknown_outcome_if_no_read_con
 OF_A_STANDBY: dict[str, tuple[Reply, type[ServiceError]]] = {
     "sealed": (errors(503, "Vault is sealed"), TransientError),
     "no active node": (errors(503, "no active Vault instance found"), TransientError),
-    "a redirect": (send_response(307, b"", location="http://127.0.0.1:1/v1/x?y=z"), RejectedError),
+    "a redirect": (send_response(307, b"", location="http://127.0.0.1:1/v1/x?y=z"), TransientError),
     "a redirect in JSON": (errors(302, location="/ui"), RejectedError),
 }
 
@@ -126,7 +126,7 @@ def test_a_redirect_is_reported_with_its_location_and_not_followed(
 ) -> None:
     with RawVault() as elsewhere:
         vault.will(send_response(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
-        with pytest.raises(RejectedError) as caught:
+        with pytest.raises(TransientError, match=r"vault\.address") as caught:
             store.read("secret/a")
         assert elsewhere.address in str(caught.value)
         vault.will(send_response(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
