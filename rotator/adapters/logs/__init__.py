@@ -1,10 +1,11 @@
 """Configures the operational log on standard error. The audit trail is separate.
 
-Every module logs through the standard library, with a fixed message and the values as fields::
+Every module logs through the standard library. A message is a sentence that contains its values,
+and may be reworded, so programs filter on fields::
 
-    _log = logging.getLogger(__name__)
-    _log.info("published", extra={"target": target.name, "version": 4})
+    _log.error("target %s: %s", target.name, error, extra={"reason": error.reason})
 
+The fields in ``extra={"json_fields": {...}}`` appear only in the JSON format.
 `format.log_context` adds fields to every line of a job, including the lines of libraries.
 
 Logging never stops the program and never prints a credential. Values are masked by field name and
@@ -52,6 +53,11 @@ def configure_logging(
     # The scheduler would warn about every heartbeat that it skips while a slow one is running.
     logging.getLogger("apscheduler.scheduler").setLevel(logging.ERROR)
     logging.captureWarnings(capture=True)
+
+
+def tag_reason(error: RotatorError | None) -> dict[str, object]:
+    """Return the `extra` that adds an error's reason code to a line of the JSON log."""
+    return {"json_fields": {"reason": error.reason}} if error is not None else {}
 
 
 def is_not_already_logged(record: logging.LogRecord) -> bool:

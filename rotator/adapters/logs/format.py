@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from datetime import UTC, date, datetime
 from enum import Enum
+from functools import partial
 from typing import Any
 
 import structlog
@@ -42,8 +43,9 @@ def create_formatter(*, as_json: bool, colours: bool, plain: bool = False) -> lo
             exception_formatter=structlog.dev.plain_traceback,
         )
         render = [_escape_for_console, renderer]
+    collect = partial(_collect_fields, as_json=as_json and not plain)
     return structlog.stdlib.ProcessorFormatter(
-        processors=[_collect_fields, structlog.processors.format_exc_info, _redact_fields, *render]
+        processors=[collect, structlog.processors.format_exc_info, _redact_fields, *render]
     )
 
 
@@ -52,7 +54,9 @@ def create_formatter(*, as_json: bool, colours: bool, plain: bool = False) -> lo
 _add_extra_fields = structlog.stdlib.ExtraAdder()
 
 
-def _collect_fields(logger: WrappedLogger, method: str, event: EventDict) -> EventDict:
+def _collect_fields(
+    logger: WrappedLogger, method: str, event: EventDict, *, as_json: bool
+) -> EventDict:
     """Return a new dictionary of a record's standard fields, the log context and `extra`.
 
     The standard fields (timestamp, level, logger, event) come first and cannot be overridden.
@@ -67,12 +71,14 @@ def _collect_fields(logger: WrappedLogger, method: str, event: EventDict) -> Eve
     }
     extra = _add_extra_fields(logger, method, {"_record": record})
     del extra["_record"]
+    json_fields = extra.pop("json_fields", {})
     traceback_fields = {"exc_info": event.get("exc_info"), "stack": event.get("stack_info")}
     # The first `standard` fixes the order of the keys, and the second restores their values.
     fields = (
         standard
         | structlog.contextvars.get_contextvars()
         | dict(extra)
+        | (json_fields if as_json else {})
         | traceback_fields
         | standard
     )

@@ -97,7 +97,8 @@ def run_audited(
         if intent.log_message:
             key_hash = fields.get("key_hash") or intent.key_hash or ""
             subject = f"target {intent.target}" if intent.target else "account"
-            log.info("%s: %s %s", subject, intent.log_message, key_hash[:12])
+            extra = {"json_fields": {"audit_event": intent.name, "key_hash": key_hash or None}}
+            log.info("%s: %s %s", subject, intent.log_message, key_hash[:12], extra=extra)
         return returned
 
 
@@ -119,7 +120,8 @@ def append_audit_event(context: Context, event: Event, retry_seconds: float = 0.
             context.audit.append(event)
             return
         except AuditUnavailableError as error:
-            log.error("the audit trail cannot be written: %s", error)
+            extra = {"json_fields": {"reason": error.reason}}
+            log.error("the audit trail cannot be written: %s", error, extra=extra)
             if context.clock.monotonic() + _RETRY_INTERVAL_SECONDS > deadline:
                 raise
             context.clock.sleep(_RETRY_INTERVAL_SECONDS)
