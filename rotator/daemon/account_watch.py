@@ -11,10 +11,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 
+from rotator.adapters.logs import tag_reason
 from rotator.adapters.logs.format import log_context
 from rotator.core.model.alerts import AlertSet
 from rotator.core.model.health import Attempt
+from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import ProcessIdentity, Snapshot
+from rotator.core.target import Target
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
@@ -147,9 +150,13 @@ class AccountWatcher:
             state.listing_attempt = Attempt(state.awake_seconds, str(error), is_key_rejected)
             if is_key_rejected:
                 context.rate_limiter.block_writes(str(error))
-                _log.error("all changes are stopped: %s", error)
+                _log.error("all changes are stopped: %s", error, extra=tag_reason(error))
             else:
-                _log.warning("failed to list the account's keys, will retry: %s", error)
+                _log.warning(
+                    "failed to list the account's keys, will retry: %s",
+                    error,
+                    extra=tag_reason(error),
+                )
             if isinstance(error, TransientError) and error.pauses_writes:
                 self._rate_limited_at = started_at
                 self._next_listing_at = started_at + (error.retry_after or 0.0)
@@ -263,12 +270,18 @@ class AccountWatcher:
             _log.error("failed to close interrupted audit intents, will retry: %s", error)
         requests = registry.pending_requests()
 
+        def get_request(target: Target) -> OperatorRequest | None:
+            # A worker may have served the request since. This copy would then take the new key as
+            # its baseline, and rotate the target again.
+            _, _, pending = registry.get(target.name) or (None, None, None)
+            return pending if pending is requests.get(target.name) else None
+
         resync_report = resync(
             context,
             registry.targets(),
             map_targets=partial(self._reconciler.map_targets, requests=requests),
             previous_failures=registry.failures(),
-            get_request=lambda target: requests.get(target.name),
+            get_request=get_request,
         )
         # Removed targets are found in the listing. Without one, they would all seem to be gone.
         if resync_report.listing_error is None:

@@ -304,6 +304,8 @@ class Snapshot:
             new keys with the same error as its own (`backoff.RejectionStreak`), or None.
         attachments: by hash, the guardrails, policies and allowlists of the target's keys, as they
             were last read.
+        interrupted_claim: the `op` of a claim that this process may have failed to release because
+            the store was unavailable, or None. No request to OpenRouter is pending under it.
         request: the operator's request, or None for a routine reconcile.
         hooks: the target's hooks, in the order in which they run.
         detached_hooks: the hooks that the target lost through a rename, or None.
@@ -342,6 +344,7 @@ class Snapshot:
     unreadable_peers: tuple[str, ...] = ()
     shared_backoff_until: datetime | None = None
     attachments: Mapping[str, frozenset[Attachment]] = field(default_factory=dict)
+    interrupted_claim: str | None = field(default=None, kw_only=True)
     request: OperatorRequest | None = None
     hooks: tuple[HookInfo, ...] = ()
     may_read_values: bool = True
@@ -412,8 +415,17 @@ class Snapshot:
                 workspaces.add(observed_workspace or key.workspace)
         return frozenset(workspace for workspace in workspaces if workspace is not None)
 
+    def is_own_claim_interrupted(self) -> bool:
+        """Return whether this process holds the claim, and the store has interrupted its action."""
+        claim = self.claim
+        return (
+            claim is not None
+            and claim.op == self.interrupted_claim
+            and claim.holder == self.identity.holder
+        )
+
     def is_claim_recoverable(self) -> bool:
-        """Return whether there is a claim that has expired, or that this request may preempt.
+        """Return whether there is a claim that has expired, was interrupted, or may be preempted.
 
         Only Vault's clock decides the expiry, because it is the one clock that all processes share.
         """
@@ -421,6 +433,8 @@ class Snapshot:
         request = self.request
         if claim is None:
             return False
+        if self.is_own_claim_interrupted():
+            return True
         is_preempted = request is not None and request.can_preempt(claim, self.identity.holder)
         return is_preempted or self.vault_now >= self.observed_ledger.claim_expires_at()
 

@@ -1,4 +1,4 @@
-"""Recovery of a claim whose holder crashed or stalled, or that an emergency preempts.
+"""Recovery of a claim whose holder crashed, stalled or lost the store, or that an emergency preempts.
 
 Recovery does not reconstruct how far the holder got. The secret shows which key is served, and the
 next key listing shows which keys exist; `drift` and `plan` handle both like out-of-band changes.
@@ -123,7 +123,9 @@ def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
     cause = FailureCause(
         Reason.CLAIM_EXPIRED, f"Process {claim.holder} held the claim ({claim.kind})."
     )
-    failure = build_target_failure(snapshot, cause)
+    # An interrupted action has counted its own failure, and a second one would double the backoff.
+    is_counted = snapshot.is_own_claim_interrupted()
+    failure = snapshot.ledger.failure if is_counted else build_target_failure(snapshot, cause)
     assert claim.nonce is not None
     # An unchanged secret proves that the key was not published, and the fence that it never will
     # be. Only then is it safe to remove the key without a grace period. An emergency skips the

@@ -280,11 +280,10 @@ class TargetRegistry:
             if entry.request is not None:
                 # Compare by identity, because a newer request can be equal to a finished one.
                 included_request = entry.request is request
-                snapshot = report.snapshot
-                if included_request and snapshot is not None and snapshot.request is not None:
+                if included_request and report.request is not None:
                     # This copy has the baseline, which names the key to replace. Keeping it
                     # prevents a retry from rotating the target twice.
-                    entry.request = snapshot.request
+                    entry.request = report.request
                 if _is_request_finished(entry.request, report, included_request=included_request):
                     entry.request = None
                 elif not included_request and report.failure is None:

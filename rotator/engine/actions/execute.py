@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import assert_never
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import FailureRecord
+from rotator.core.ledger.model import Claim, FailureRecord
 from rotator.core.model.actions import (
     Action,
     DeactivateKey,
@@ -48,10 +48,15 @@ from rotator.engine.context import Context, log
 from rotator.engine.observation.observe import Observation, observe_unreadable_target
 from rotator.errors import (
     AuditUnavailableError,
+    OutcomeUnknownError,
     RotatorError,
     ServiceError,
     ShutdownRequestedError,
+    TransientError,
 )
+
+_MAX_EARLY_RECOVERIES = 3
+"""Consecutive failures after which a claim has to expire, because each retry may create a key."""
 
 
 def execute_plan(context: Context, observation: Observation, plan: Plan) -> ActionAttempt:
@@ -75,7 +80,25 @@ def execute_plan(context: Context, observation: Observation, plan: Plan) -> Acti
     ) as error:
         attempt.error = _to_action_error(error)
         attempt.recorded_failure = _record_action_failure(attempt, attempt.error)
+        _allow_early_recovery(attempt, plan.action, error)
     return attempt
+
+
+def _allow_early_recovery(attempt: ActionAttempt, action: Action, error: RotatorError) -> None:
+    """Let this process recover its claim before it expires, if only the store kept it in place.
+
+    The expiry protects a holder that is still working, and requests that may still reach OpenRouter.
+    Neither exists here, and the recovery defeats a late write to the store by check-and-set.
+    """
+    # Not the attempt's claim, which is None if the response to the claim's own write was lost.
+    claim: Claim | None = getattr(action, "claim", None)
+    failure = attempt.recorded_failure
+    if claim is None or (failure is not None and failure.count > _MAX_EARLY_RECOVERIES):
+        return
+    is_outage = isinstance(error, TransientError | OutcomeUnknownError) and error.is_store_error
+    may_release = isinstance(error, ActionFailedError) and error.closing_edit is not None
+    if is_outage or may_release:
+        attempt.context.fleet.interrupted_claims.record(attempt.snapshot.target.name, claim.op)
 
 
 def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:  # noqa: C901

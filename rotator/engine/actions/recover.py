@@ -30,7 +30,7 @@ _AUDIT_STEPS_BY_CLAIM_KIND = {
 
 
 def recover_claim(attempt: ActionAttempt, action: RecoverClaim) -> None:
-    """Finish the interrupted action of another process, and release its claim.
+    """Finish an interrupted action, usually another process's, and release its claim.
 
     This closes the action's open audit intents, fences the secret if the plan requires it, and
     applies the edit that the planner derived from the observed state.

@@ -29,6 +29,7 @@ from rotator.engine.fleet.trackers import (
     DocumentSizeLimit,
     FindingDeduplicator,
     InheritanceWarnings,
+    InterruptedClaims,
     LimitHistory,
 )
 
@@ -57,6 +58,7 @@ class Fleet:
     document_size: DocumentSizeLimit = field(default_factory=DocumentSizeLimit)
     shutdown: ShutdownBarrier = field(default_factory=ShutdownBarrier)
     account_type: AccountTypeCache = field(default_factory=AccountTypeCache)
+    interrupted_claims: InterruptedClaims = field(default_factory=InterruptedClaims, kw_only=True)
 
     @classmethod
     def for_targets(cls, targets: Iterable[Target], *, complete: bool = True) -> Fleet:

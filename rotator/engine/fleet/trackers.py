@@ -63,6 +63,22 @@ class DeadKeyTracker:
             return self._unknown_workspaces
 
 
+class InterruptedClaims:
+    """For each target, the last claim whose action ended because the store was unavailable."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._ops: dict[str, str] = {}
+
+    def record(self, target: str, op: str) -> None:
+        with self._lock:
+            self._ops[target] = op
+
+    def get(self, target: str) -> str | None:
+        with self._lock:
+            return self._ops.get(target)
+
+
 class LimitHistory:
     """Counts repeated writes of the same limit, which show that another writer keeps undoing it."""
 
