@@ -21,12 +21,17 @@ class WaitBudget:
 
     Unlike a deadline, a budget is not used up by useful work: only `charge_wait` reduces it. The
     default budget is unlimited.
+
+    Attributes:
+        has_fallback: whether the command can stop a leak without the store. If not, waiting for the
+            store's rate limit is quicker than starting over, so the budget does not limit that wait.
     """
 
     def __init__(self, monotonic: Callable[[], float] = lambda: 0.0, seconds: float = inf) -> None:
         self._monotonic = monotonic
         self._charged_until = -inf
         self.remaining_seconds = seconds
+        self.has_fallback = True
 
     def attempt_timeout(self, max_seconds: float) -> float:
         """Return the timeout for one attempt: the remaining budget, capped at `max_seconds`.

@@ -44,7 +44,9 @@ class QuotaThrottle:
 
         Writes are repeated too, because Vault applies a quota before it handles a request.
         """
-        seconds = min(MAX_WAIT_SECONDS, timeout, self._wait_budget.remaining_seconds)
+        seconds = min(MAX_WAIT_SECONDS, timeout)
+        if self._wait_budget.has_fallback:
+            seconds = min(seconds, self._wait_budget.remaining_seconds)
         deadline = self._clock.monotonic() + seconds
         if self._queue:
             with self._take_turn(deadline):

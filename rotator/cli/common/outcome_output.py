@@ -136,8 +136,9 @@ def served_key_json_fields(outcome: Outcome) -> dict[str, Any]:
 
 
 def format_replacement(outcome: Outcome) -> str:
-    """Format a change of the served key as ``OLD -> NEW (version N)``."""
-    return f"{short_hash(outcome.old)} -> {short_hash(outcome.new)} (version {outcome.version})"
+    """Format a change of the served key as ``OLD -> NEW (version N)``, if N is known."""
+    version = f" (version {outcome.version})" if outcome.version is not None else ""
+    return f"{short_hash(outcome.old)} -> {short_hash(outcome.new)}{version}"
 
 
 def results_exit_code(results: OperationResults) -> int:

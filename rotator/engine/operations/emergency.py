@@ -143,6 +143,7 @@ class _EmergencyRotation:
             fail_fast: give up after a retryable failure, once the wait budget is spent.
         """
         self._operation = replace(operation, context=with_wait_budget(operation.context))
+        operation.context.wait_budget.has_fallback = fail_fast
         # For reads that do not delay a disable, and so may take longer than the budget allows.
         self._follow_up_context = operation.context
         self._fail_fast = fail_fast

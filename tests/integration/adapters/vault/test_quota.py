@@ -12,6 +12,7 @@ from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.adapters.vault.throttle import MAX_WAIT_SECONDS
 from rotator.errors import TransientError
+from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret, SecretFields
 from rotator.wait_budget import WaitBudget
 from tests.integration.adapters.vault.conftest import TOKEN, SkippingClock
@@ -45,6 +46,21 @@ def test_an_exhausted_quota_costs_one_wait_within_the_budget(vault, budget: int)
                 VaultSecretStore(client).read("secret/a")
     waited = min(budget, MAX_WAIT_SECONDS)
     assert (clock.seconds - started_at, patience.remaining_seconds) == (waited, budget - waited)
+
+
+@pytest.mark.usefixtures("instant_sleep")
+def test_an_emergency_without_a_fallback_waits_for_the_quota_beyond_its_budget(stand) -> None:
+    stand.write(timeout="30s", claim_timeout="5m")
+    stand.call("run", "--once")
+    leaked = stand.served()
+    fault = Fault(
+        kind=FaultKind.RATE_LIMIT, api="vault", path="*/billing-api", count=None, probability=0.4
+    )
+    stand.sandbox.faults.add(fault)
+    result = stand.call("rotate", "billing-api", "--compromised", "--yes")
+    assert result.exit_code == 0, result.output
+    assert stand.issued()[leaked]["disabled"]
+    assert "not disabled" not in result.output
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.cli.common.outcome_output import format_replacement
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
@@ -247,6 +248,7 @@ def test_a_rotation_that_cannot_be_read_back_is_reported_as_failed() -> None:
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.UNAVAILABLE)
     assert outcome.new == harness.served_hash()
     assert outcome.detail.startswith("done, but the secret could not be read back: ")
+    assert "version" not in format_replacement(outcome)
 
 
 # rotate --compromised
