@@ -7,15 +7,17 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rotator.config import Config, SecretResolver
 from rotator.config.schema import StoreConfig, VaultConfig
-from rotator.core.model.credential_expiry import ExpiringCredential
+from rotator.core.model.credential_expiry import SHORT_TOKEN_LIFETIME, ExpiringCredential
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef, fold_case
+from rotator.errors import RejectedError
 from rotator.ports import Clock, KeySearch
 from rotator.secret import Secret
 from rotator.wait_budget import WaitBudget
@@ -128,6 +130,7 @@ class VaultBackend(StoreBackend):
         from rotator.wiring.vault_login import build_vault_login
 
         self.table = table
+        self._clock = clock
         self.vault = VaultClient(
             VaultSettings(
                 address=table.address,
@@ -173,8 +176,10 @@ class VaultBackend(StoreBackend):
         return []
 
     def look_up_expiring_login(self) -> ExpiringCredential | None:
-        """Return an AppRole's secret ID, unless the policy denies its lookup."""
+        """Return the configured token or secret ID, unless the policy denies its lookup."""
         auth = self.table.auth
+        if auth.method == "token":
+            return self._look_up_expiring_token(f"create a new token, and store it in {auth.token}")
         if auth.method != "approle" or auth.wrapped:
             return None
         token = self.vault.token()
@@ -185,6 +190,24 @@ class VaultBackend(StoreBackend):
         return ExpiringCredential(
             "Vault secret ID", token.secret_id_created_at, token.secret_id_ends, advice
         )
+
+    def _look_up_expiring_token(
+        self, advice: str, *, may_renew: bool = True
+    ) -> ExpiringCredential | None:
+        """Return the configured token if it has a long lifetime."""
+        token = self.vault.token()
+        lifetime = token.lifetime
+        if token.expires_at is None or lifetime is None or lifetime <= SHORT_TOKEN_LIFETIME:
+            return None
+        credential = ExpiringCredential(
+            "Vault token", token.expires_at - lifetime, token.expires_at, advice
+        )
+        if may_renew and token.renewable and credential.needs_notification(self._clock.now()):
+            # Vault calls a token renewable even at its maximum TTL, so only an attempt can tell.
+            with suppress(RejectedError):
+                self.vault.renew_token(lifetime)
+            return self._look_up_expiring_token(advice, may_renew=False)
+        return credential
 
     def maintain(self) -> None:
         """Renew the token if it is due. Other calls do so too, but an idle daemon makes none."""

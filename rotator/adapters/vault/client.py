@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
@@ -22,6 +23,7 @@ from rotator.adapters.vault.errors import (
 )
 from rotator.adapters.vault.login import AppRoleLogin, LoginMethod, TokenLogin, parse_ttl
 from rotator.adapters.vault.token import CachedToken, VaultTokenManager
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.network.sanitize import sanitize_message
 from rotator.ports import Clock
@@ -83,6 +85,9 @@ class VaultTokenInfo:
         has_parent: whether it is a child token, which is revoked together with its parent.
         expiry_error: why the lookup of `secret_id_ends` failed, or None.
         secret_id_created_at: when a secret ID that expires was created, or None.
+        renewable: whether Vault accepts a renewal, which may not extend the token any further.
+        expires_at: when it expires unless it is renewed, or None.
+        lifetime: the TTL with which it was created, or None.
     """
 
     policies: frozenset[str]
@@ -93,6 +98,9 @@ class VaultTokenInfo:
     has_parent: bool = False
     expiry_error: str | None = None
     secret_id_created_at: datetime | None = field(default=None, kw_only=True)
+    renewable: bool = field(default=False, kw_only=True)
+    expires_at: datetime | None = field(default=None, kw_only=True)
+    lifetime: timedelta | None = field(default=None, kw_only=True)
 
 
 class VaultClient:
@@ -411,6 +419,10 @@ class VaultClient:
         except ValueError:
             expiry_error = "Vault returned no expiry, for example because its uses are exhausted"
         secret_id_created_at, secret_id_ends = lifetime or (None, None)
+        creation_ttl = parse_ttl(data.get("creation_ttl"))
+        expires_at = None
+        with suppress(ValueError):  # null for a token that does not expire
+            expires_at = parse_timestamp(str(data.get("expire_time")))
         return VaultTokenInfo(
             policies=frozenset(policies),
             ttl=timedelta(seconds=ttl) if ttl is not None else None,
@@ -420,6 +432,17 @@ class VaultClient:
             has_parent=data.get("orphan") is False,
             expiry_error=expiry_error,
             secret_id_created_at=secret_id_created_at,
+            renewable=data.get("renewable") is True,
+            expires_at=expires_at,
+            lifetime=timedelta(seconds=creation_ttl) if creation_ttl is not None else None,
+        )
+
+    def renew_token(self, ttl: timedelta) -> None:
+        """Extend rotator's own token to `ttl`, as far as Vault allows. Raises the errors of `call`."""
+        self.call(
+            "renew own token",
+            lambda adapter: auth_methods.Token(adapter).renew_self(int(ttl.total_seconds())),
+            needs="update on auth/token/renew-self",
         )
 
     def _fetch_secret_id_lifetime(self, role: str) -> tuple[datetime, datetime] | None:

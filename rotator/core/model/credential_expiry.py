@@ -8,6 +8,9 @@ from datetime import datetime, timedelta
 EXPIRY_WARNING_PERIOD = timedelta(days=14)
 """How long before one of rotator's own credentials expires the warnings start."""
 
+SHORT_TOKEN_LIFETIME = timedelta(days=7)
+"""A Vault token that lives no longer gets no warning: a program such as Vault Agent replaces it."""
+
 
 @dataclass(frozen=True, slots=True)
 class ExpiringCredential:

@@ -133,6 +133,9 @@ class VaultChecks:
             )
         if "root" in token.policies:
             detail += "; a daemon should not use a root token: see `rotator docs security`"
+        if auth.method == "token" and token.ttl is not None and not token.renewable:
+            # Not a warning, because `check --strict` has always passed with such a token.
+            detail += "; the token cannot be renewed, so replace it before it expires"
         if token.has_parent:
             hints.append(
                 "the token is revoked when its parent token expires: for a service, use `vault token create -orphan`"

@@ -308,6 +308,39 @@ def test_runs_notify_once_in_the_last_quarter_of_a_secret_id_unless_its_lookup_i
     assert command in receiver.messages[0]["message"]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "days", "notifications"),
+    [
+        ({"ttl": "32d", "renewable": False}, 23, 0),
+        ({"ttl": "32d", "renewable": False}, 25, 1),
+        ({"ttl": "7d", "renewable": False}, 6, 0),
+        ({"ttl": "32d", "explicit_max_ttl": "32d"}, 25, 1),
+        ({"ttl": "16d"}, 0, 0),
+    ],
+)
+def test_runs_notify_once_of_a_long_lived_token_that_cannot_be_renewed(
+    role, real_vault, prefix, receiver, monkeypatch, options, days, notifications
+):
+    role.configure(real_vault, prefix, names=())
+    stand = role.stand
+    auth = 'auth = { method = "token", token = { env = "STAND_VAULT_TOKEN" } }'
+    text = re.sub(r"(?m)^auth = .*$", auth, stand.path.read_text())
+    stand.path.write_text(f'{text}\n[notify]\nto = [{{ env = "NOTIFY_URL" }}]\n')
+    tokens = role.admin.auth.token
+    token = tokens.create(policies=[prefix], no_parent=True, **options)["auth"]["client_token"]
+    if not days:  # Vault's clock cannot be set, so this brings a renewable token near its expiry.
+        tokens.renew(token, increment="1h")
+    stand.environment |= {"STAND_VAULT_TOKEN": token, "NOTIFY_URL": receiver.url}
+    shift_system_clock(timedelta(days=days), monkeypatch.setattr)
+    for _ in range(2):
+        assert stand.call("run", "--once").exit_code == 0
+    assert len(receiver.messages) == notifications
+    assert all("Vault token expires" in message["message"] for message in receiver.messages)
+    checks = stand.document("check")["checks"]
+    assert [check["warning"] for check in checks if "by token" in check["detail"]] == [False]
+
+
 def test_the_daemon_notifies_once_of_an_expiring_secret_id_despite_a_restart(
     role: Role, real_vault: VaultServer, prefix: str, receiver, monkeypatch
 ) -> None:
