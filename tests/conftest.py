@@ -123,9 +123,10 @@ def _programs_for_shell_scripts() -> Iterator[None]:
 def _private_default_config(
     tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Keep each test from using or setting the developer's own default configuration."""
+    """Keep each test from using or setting the developer's own default configuration or state."""
     folder = tmp_path_factory.getbasetemp() / f"xdg-{uuid.uuid4().hex}"
     monkeypatch.setenv("XDG_CONFIG_HOME", str(folder))
+    monkeypatch.setenv("XDG_STATE_HOME", f"{folder}-state")
 
 
 @pytest.fixture(autouse=True)

@@ -8,34 +8,25 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from datetime import datetime
 from heapq import nlargest
 from typing import NamedTuple
 
+from rotator.adapters.alert_file import AlertFile
 from rotator.adapters.notify import Notifier
 from rotator.core.chat_text import escape_mentions_and_links
 from rotator.core.formatting import format_names, pluralize
-from rotator.core.model.alerts import (
-    AlertSet,
-    SentAlerts,
-    decode_sent_alerts,
-    encode_sent_alerts,
-    find_new_alerts,
-    mark_alerts_sent,
-)
+from rotator.core.model.alerts import AlertSet, SentAlerts, find_new_alerts, mark_alerts_sent
 from rotator.core.spending.key_alerts import UNMANAGED_SUBJECT_PREFIX
 from rotator.daemon.alerts import GLOBAL_SUBJECT_PREFIX, STORE_SUBJECT
 from rotator.engine.context import Context
-from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
-from rotator.engine.storage.usage_reports import spend_document_name
+from rotator.engine.storage.alert_record import AlertRecord, read_alert_record, write_alert_record
 from rotator.errors import AuditUnavailableError, ServiceError, TransientError
 
 _log = logging.getLogger("rotator.daemon.notifications")  # the released name, for log filters
 
-
-SENT_ALERTS_DOCUMENT = spend_document_name("told")
-"""Stored with the spending reports, because the Vault policies of 0.2.0 allow that path."""
-
+_MAX_REVERT_ATTEMPTS = 5
 _MAX_MESSAGE_LINES = 20
 _MAX_UNMANAGED_KEY_LINES = 5
 _FAILURES_BEFORE_SHORT_MESSAGE = 3
@@ -72,36 +63,62 @@ def _format_lines(
     return lines
 
 
+def _summarize(new_alerts: list[tuple[str, str]], alert_sets: Mapping[str, AlertSet]) -> str:
+    """Return how many alerts have begun and ended, for a notification's title."""
+    resolved = sum(not alert_sets[subject].alerts for subject, _ in new_alerts)
+    counts = {"new alert": len(new_alerts) - resolved, "resolved alert": resolved}
+    return ", ".join(pluralize(count, noun) for noun, count in counts.items() if count)
+
+
 class AlertDispatcher:
     """Sends all new alerts as one notification, and records them as sent.
 
     An instance is not thread-safe, and belongs to one thread. Processes are coordinated by
     check-and-set writes of the sent-alerts document. While that document cannot be written, the
-    instance keeps the record in memory, so that it can report a Vault outage exactly once.
+    instance keeps its changes in memory, and in a file if it has one, so that it can report a Vault
+    outage exactly once.
 
     Attributes:
         has_undelivered_alerts: whether every destination refused alerts that are still pending.
     """
 
-    def __init__(self, notifier: Notifier, instance: str, *, will_retry: bool = True) -> None:
+    def __init__(
+        self,
+        notifier: Notifier,
+        instance: str,
+        *,
+        will_retry: bool = True,
+        file: AlertFile | None = None,
+    ) -> None:
         """Create a dispatcher that has not read the sent alerts yet.
 
         Args:
             instance: the name of this rotator instance, for the notification's title.
             will_retry: whether the caller retries soon after a failed send. If not, the first send
                 already falls back to a short message.
+            file: passes the changes that the store lacks on to the next process.
         """
         self.has_undelivered_alerts = False
         self._notifier = notifier
         self._instance = instance
         self._consecutive_failures = 0 if will_retry else _FAILURES_BEFORE_SHORT_MESSAGE
-        self._cached_sent_alerts: SentAlerts = {}
-        self._resolved_subjects: set[str] = set()
-        self._is_cache_saved = True
+        self._will_retry = will_retry
+        self._file = file
+        self._stored = AlertRecord()
+        self._version: int | None = None
+        """The version of `_stored`, or None if the last read or write has failed."""
+        self._unsaved: SentAlerts = file.read() if file is not None else {}
+        """The subjects whose changes the store lacks. A resolved subject has no alerts."""
         self._sent_alerts_unknown = True
 
     def send_new_alerts(
-        self, context: Context, alert_sets: Mapping[str, AlertSet], *, is_last_chance: bool = False
+        self,
+        context: Context,
+        alert_sets: Mapping[str, AlertSet],
+        *,
+        configuration_id: str = "",
+        is_partial: bool = False,
+        is_last_chance: bool = False,
     ) -> None:
         """Send the alerts that no process has sent yet, and forget those that are resolved.
 
@@ -112,53 +129,80 @@ class AlertDispatcher:
         Until the sent alerts have been read once, a transient Vault error defers all alerts except
         that of a Vault outage.
 
-        The first call that can store a record that was kept in memory only stores it, and sends
-        nothing.
+        A daemon's first call that can store its unsaved changes only stores them.
 
         Args:
             alert_sets: the current alerts, by subject.
+            configuration_id: whose destinations these are, for the record of a failed send.
+            is_partial: whether most subjects are missing, so an undelivered alert may be too.
             is_last_chance: whether the process is about to fail, so that no alert is deferred.
         """
-        sent_alerts, version = self._read_sent_alerts(context)
+        self._read_record(context)
         outage = alert_sets.get(STORE_SUBJECT)
         if self._sent_alerts_unknown and not (is_last_chance or (outage and outage.alerts)):
             return  # another process may have sent these alerts; only an outage cannot wait
-        has_unsaved_record = not self._is_cache_saved and version is not None
-        if has_unsaved_record:
+        unsaved = self._unsaved
+        if unsaved and self._will_retry:
             # During the outage, every daemon sent its own alert. Each now stores its record and
             # sends nothing until the next call, so that only one of them reports the recovery.
-            self._write_sent_alerts(context, sent_alerts, version)
-        if has_unsaved_record and self._is_cache_saved:
-            return
-        lines = _format_lines(find_new_alerts(sent_alerts, alert_sets), alert_sets)
-        updated = mark_alerts_sent(sent_alerts, alert_sets, context.clock.now())
-        self._resolved_subjects |= sent_alerts.keys() - updated.keys()
-        if not lines:
+            is_first = self._write_record(context, self._record)
+            if not is_first or not self._unsaved:
+                self._unsaved = {}
+                return
+        self._record_and_send(context, alert_sets, configuration_id, is_partial=is_partial)
+        if self._file is not None and self._unsaved != unsaved:
+            self._file.write(self._unsaved)
+
+    def _record_and_send(
+        self,
+        context: Context,
+        alert_sets: Mapping[str, AlertSet],
+        configuration_id: str,
+        *,
+        is_partial: bool,
+    ) -> None:
+        """Record the current alerts as sent, send the new ones, and record the result."""
+        before = self._record
+        new_alerts = list(find_new_alerts(before.sent, alert_sets))
+        sent = mark_alerts_sent(before.sent, alert_sets, context.clock.now())
+        undelivered = dict(before.undelivered)
+        if not is_partial:
+            undelivered.pop(configuration_id, None)
+        if not new_alerts:
             self.has_undelivered_alerts = False
-        if updated == sent_alerts and self._is_cache_saved:
-            self._cached_sent_alerts = sent_alerts
-        elif self._write_sent_alerts(context, updated, version) and lines and not self._send(lines):
-            # The send failed, so restore the previous record on top of the version just written.
-            self._write_sent_alerts(
-                context, sent_alerts, version + 1 if version is not None else None
-            )
+        elif not self._write_record(context, replace(before, sent=sent)):
+            return
+        elif error := self._send(new_alerts, alert_sets):
+            previous = {subject: before.sent.get(subject, {}) for subject, _ in new_alerts}
+            self._revert(context, previous, {configuration_id: error})
+            return
+        self._write_record(context, AlertRecord(sent, undelivered))
+
+    def _revert(self, context: Context, previous: SentAlerts, undelivered: dict[str, str]) -> None:
+        """Restore the subjects of a failed send, even if another process has written meanwhile."""
+        for _ in range(_MAX_REVERT_ATTEMPTS):
+            record = self._record.with_subjects(previous)
+            record = replace(record, undelivered={**record.undelivered, **undelivered})
+            if self._write_record(context, record):
+                return
+            self._read_record(context)
 
     def list_subjects_sent_before(self, moment: datetime) -> list[str]:
         """Return the subjects whose open alerts are older than `moment`, as of the last send."""
         return [
             subject
-            for subject, sent_times in self._cached_sent_alerts.items()
+            for subject, sent_times in self._record.sent.items()
             if all(sent_at < moment for sent_at in sent_times.values())
         ]
 
-    def _send(self, lines: list[_Line]) -> bool:
-        """Send one notification, and return whether at least one destination accepted it.
+    def _send(self, new_alerts: list[tuple[str, str]], alert_sets: Mapping[str, AlertSet]) -> str:
+        """Send one notification. Return why no destination accepted it, or "" if any did.
 
-        Only the first `_MAX_MESSAGE_LINES` of `lines` are sent. Failures are logged and counted,
-        and repeated ones allow a short fallback message.
+        Only the first `_MAX_MESSAGE_LINES` lines are sent. Failures are logged and counted, and
+        repeated ones allow a short fallback message.
         """
-        alert_count = sum(line.alert_count for line in lines)
-        title = f"rotator {self._instance}: {pluralize(alert_count, 'new alert')}"
+        lines = _format_lines(new_alerts, alert_sets)
+        title = f"rotator {self._instance}: {_summarize(new_alerts, alert_sets)}"
         texts = [line.text for line in lines[:_MAX_MESSAGE_LINES]]
         if omitted := sum(line.alert_count for line in lines[_MAX_MESSAGE_LINES:]):
             texts.append(f"... and {omitted} more: run `rotator status` to see all")
@@ -174,63 +218,50 @@ class AlertDispatcher:
                 _log.error("failed to send notification, will retry: %s", error)
             self.has_undelivered_alerts = True
             self._consecutive_failures += 1
-            return False
+            return error.detail
         if failed_destinations:
             _log.error("notification did not reach all destinations: %s", failed_destinations)
         self._consecutive_failures = 0
         self.has_undelivered_alerts = False
-        return True
+        return ""
 
-    def _read_sent_alerts(self, context: Context) -> tuple[SentAlerts, int | None]:
-        """Return the sent alerts, including unsaved ones, and the version of their document.
+    @property
+    def _record(self) -> AlertRecord:
+        """The stored record as it was last seen, with the unsaved changes."""
+        return self._stored.with_subjects(self._unsaved)
 
-        If the document cannot be read, return the cached alerts and None.
-
-        A damaged document counts as empty. This also updates `_sent_alerts_unknown`.
-        """
+    def _read_record(self, context: Context) -> None:
+        """Read the stored record. If that fails, the last known record stays in use."""
         try:
-            record = read_chunked_document(context.ledgers, SENT_ALERTS_DOCUMENT)
-            stored = decode_sent_alerts(record.document) if record.document else {}
+            self._stored, self._version = read_alert_record(context.ledgers)
+            self._sent_alerts_unknown = False
         except ServiceError as error:
-            # Only a transient error is worth waiting out. After any other, rely on the cache.
-            self._sent_alerts_unknown = self._sent_alerts_unknown and isinstance(
-                error, TransientError
-            )
-            return self._cached_sent_alerts, None
-        except (ValueError, TypeError, KeyError, AttributeError):
-            stored = {}  # the document is damaged, so open alerts are sent again
-        self._sent_alerts_unknown = False
-        if self._is_cache_saved:
-            self._resolved_subjects.clear()
-            return stored, record.version
-        # An unwritable document still has the resolved alerts, whose end must not be sent again.
-        unresolved = {
-            subject: stored[subject] for subject in stored.keys() - self._resolved_subjects
-        }
-        return {**unresolved, **self._cached_sent_alerts}, record.version
+            self._version = None
+            # Only a transient error is worth waiting out.
+            self._sent_alerts_unknown &= isinstance(error, TransientError)
 
-    def _write_sent_alerts(
-        self, context: Context, sent_alerts: SentAlerts, version: int | None
-    ) -> bool:
-        """Record the sent alerts with check-and-set. Return False if another process wrote first.
+    def _write_record(self, context: Context, record: AlertRecord) -> bool:
+        """Store a changed record with check-and-set. Return False if another process wrote first.
 
-        If `version` is None or the write fails, the alerts are only kept in memory. The result is
-        then True, because a duplicate notification is better than none.
+        If the store fails, the changes are kept as unsaved. The result is then True, because a
+        duplicate notification is better than none.
         """
-        self._cached_sent_alerts = sent_alerts
-        self._is_cache_saved = False
-        if version is None:
+        if self._version is not None and record != self._stored:
+            try:
+                if not write_alert_record(context, record, self._version):
+                    return False
+                self._version += 1
+            except (ServiceError, AuditUnavailableError) as error:
+                _log.warning("failed to record the sent alerts in the store: %s", error)
+                self._version = None
+        if self._version is not None:
+            self._stored = record
+            self._unsaved = {}
             return True
-        try:
-            self._is_cache_saved = write_chunked_document(
-                context, SENT_ALERTS_DOCUMENT, encode_sent_alerts(sent_alerts), version, "told"
-            )
-        except (ServiceError, AuditUnavailableError) as error:
-            _log.warning("failed to record the sent alerts, which may be sent again: %s", error)
-            return True
-        if not self._is_cache_saved:
-            # Another process wrote first. Drop the cache, so that its record applies next time.
-            self._cached_sent_alerts = {}
-            self._is_cache_saved = True
-            return False
+        known = self._record.sent
+        self._unsaved = {
+            subject: record.sent.get(subject, {})
+            for subject in {*known, *record.sent, *self._unsaved}
+            if subject in self._unsaved or record.sent.get(subject) != known.get(subject)
+        }
         return True

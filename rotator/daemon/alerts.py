@@ -10,18 +10,19 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime
 
 from rotator.core.formatting import capitalize_first
-from rotator.core.model.alerts import AlertSet, build_target_alerts
+from rotator.core.model.alerts import AlertSet, build_target_alerts, classify_outage
 from rotator.core.model.health import Health
 from rotator.core.planner.lost_limit import build_lost_limit_alerts
 from rotator.core.reasons import Reason
 from rotator.core.rules.unused_key import build_unused_key_alerts
+from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.byok import build_byok_alerts
 from rotator.core.spending.credit import CreditBalance
 from rotator.core.spending.thresholds import get_notified_warning
 from rotator.engine.context import Context
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.storage.incidents import read_incidents
-from rotator.errors import AuditUnavailableError, ConfigurationError
+from rotator.errors import AuditUnavailableError, ConfigurationError, ServiceError
 
 GLOBAL_SUBJECT_PREFIX = "*"
 """Prefix of the alert subjects that are not targets."""
@@ -204,10 +205,17 @@ def build_audit_alerts(
     }
 
 
-def build_outage_alerts(store_title: str, cause: str, now: datetime) -> dict[str, AlertSet]:
-    """Return the alert, by subject, for a store that cannot be used."""
+def build_outage_alerts(
+    store_title: str, cause: str, error: ServiceError | None = None
+) -> dict[str, AlertSet]:
+    """Return the alert, by subject, for a store that cannot be used.
+
+    The alert is sent once for the outage, and once for each later kind of `error`.
+    """
     text = f"No key is changed until {store_title} is available again; served keys keep working. {cause}"
-    return {STORE_SUBJECT: AlertSet(now, {"away": text})}
+    names = filter(None, ("away", classify_outage(error)))
+    # The early time resolves no other kind, so that causes that alternate are not sent again.
+    return {STORE_SUBJECT: AlertSet(MIN_TIMESTAMP, dict.fromkeys(names, text))}
 
 
 def build_configuration_alerts(

@@ -398,6 +398,7 @@ class Installation:
         inherited = {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
         environment = {
             **inherited,
+            "XDG_STATE_HOME": str(self.folder / "state"),
             "E2E_VAULT_TOKEN": self.real_vault.root_token,
             "E2E_MANAGEMENT_KEY": self.management_key or self.sandbox.management_key,
             **self.environment,

@@ -93,6 +93,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
                 "incidents": [_incident_to_json(incident) for incident in report.incidents],
                 "last_run": last_run and last_run.to_json(),
                 "stopped_schedule": report.stopped_schedule and str(report.stopped_schedule),
+                "undelivered_alert": report.undelivered_alert and str(report.undelivered_alert),
                 **_unaccounted_to_json(report.unaccounted),
                 "credit": credit,
             }

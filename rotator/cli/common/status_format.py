@@ -82,6 +82,7 @@ def print_global_warnings(report: StatusReport) -> None:
         str(warning)
         for warning in (
             report.stopped_schedule,
+            report.undelivered_alert,
             report.quota_warning,
             report.attachment_error,
             report.missing_group_warning,
@@ -234,6 +235,7 @@ def status_report_to_json(
             policies in that process's configuration
         stopped_schedule: a warning that steps are late because the daemon or the
             [schedule has stopped](schedule.md#if-the-schedule-stops)
+        undelivered_alert: a warning that no destination has accepted a pending notification
     """
     error = str(report.openrouter_error) if report.openrouter_error is not None else None
     return {

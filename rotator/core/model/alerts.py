@@ -16,7 +16,8 @@ from rotator.core.formatting import format_exact_money, format_money
 from rotator.core.ledger.model import FailureRecord, LimitWarning
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
-from rotator.errors import STORE, VAULT
+from rotator.core.scheduling.timestamps import parse_timestamp
+from rotator.errors import STORE, VAULT, OutcomeUnknownError, ServiceError, TransientError
 
 SentAlerts = Mapping[str, Mapping[str, datetime]]
 """When each alert was sent, by subject and then by the alert's name."""
@@ -57,6 +58,20 @@ class AlertSet:
 def is_store_failure(failure: FailureRecord) -> bool:
     """Return whether a call to the store failed. Only the detail of a failure names the service."""
     return failure.detail.startswith((f"{STORE}: ", f"{VAULT}: "))
+
+
+def classify_outage(error: ServiceError | None) -> str:
+    """Return a name that the causes of an outage share if they need the same action.
+
+    The name is "" for a cause that needs no known action, such as a cluster without a leader.
+    """
+    if error is None:
+        return ""
+    if not isinstance(error, TransientError | OutcomeUnknownError):
+        return error.reason
+    if not error.advice:
+        return ""
+    return "unreachable" if error.status is None or error.is_malformed else f"HTTP {error.status}"
 
 
 def build_target_alerts(
@@ -106,9 +121,11 @@ def find_new_alerts(sent: SentAlerts, current: Mapping[str, AlertSet]) -> Iterat
     """
     for subject, alert_set in sorted(current.items()):
         sent_names = sent.get(subject, {})
-        for name, text in alert_set.alerts.items():
-            if name not in sent_names and alert_set.legacy_names.get(name) not in sent_names:
-                yield subject, text
+        yield from dict.fromkeys(  # an outage has one text under two names
+            (subject, text)
+            for name, text in alert_set.alerts.items()
+            if name not in sent_names and alert_set.legacy_names.get(name) not in sent_names
+        )
         if sent_names and alert_set.resolved_message and not alert_set.alerts:
             yield subject, alert_set.resolved_message
 
@@ -170,6 +187,6 @@ def decode_sent_alerts(document: Mapping[str, Any]) -> SentAlerts:
         ValueError, TypeError, KeyError, AttributeError: the document is damaged.
     """
     return {
-        subject: {name: datetime.fromisoformat(sent_at) for name, sent_at in sent_times.items()}
+        subject: {name: parse_timestamp(sent_at) for name, sent_at in sent_times.items()}
         for subject, sent_times in document["targets"].items()
     }

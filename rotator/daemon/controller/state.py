@@ -37,6 +37,7 @@ class Outage:
 
     since: datetime
     cause: str
+    error: ServiceError | None = field(default=None, kw_only=True)
 
 
 @dataclass(slots=True)
@@ -155,9 +156,9 @@ class DaemonState:
 
     def current_outage(self) -> Outage | None:
         """Return the Vault outage, or None. Failing to reach Vault at startup counts as one too."""
-        is_connecting = self.context is None and isinstance(self.startup_error, ServiceError)
-        if is_connecting and self.waits_for() == self.store_title:
-            return Outage(self.started_at, str(self.startup_error))
+        error = self.startup_error if self.context is None else None
+        if isinstance(error, ServiceError) and self.waits_for() == self.store_title:
+            return Outage(self.started_at, str(error), error=error)
         return self.outage
 
     def management_key_error(self) -> str | None:

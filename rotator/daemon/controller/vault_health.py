@@ -7,7 +7,9 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 
+from rotator.adapters.logs import tag_reason
 from rotator.core.formatting import capitalize_first, format_age
+from rotator.core.model.alerts import classify_outage
 from rotator.daemon.controller.state import DaemonState, Outage
 from rotator.errors import OutcomeUnknownError, ServiceError, TransientError, UnauthorizedError
 
@@ -17,7 +19,7 @@ _log = logging.getLogger(__name__)
 class VaultOutageDetector:
     """Sets `DaemonState.outage` while Vault is unavailable or rejects the login.
 
-    The start and the end of an outage are each logged once. `_lock` is held during the probe in
+    The start, each new kind of cause and the end are logged once. `_lock` is held during the probe in
     `handle_failure`, so that threads that fail together declare one outage. `check_recovery` needs
     no lock: only the recovery job calls it, and no other thread writes an outage that is set.
     """
@@ -32,6 +34,7 @@ class VaultOutageDetector:
         self._state = state
         self._read_probe_document = read_probe_document
         self._lock = threading.Lock()
+        self._logged_kinds: set[str] = set()
 
     def handle_failure(self, error: ServiceError) -> None:
         """Probe Vault after a failed call, and declare an outage if the probe fails too.
@@ -46,9 +49,9 @@ class VaultOutageDetector:
             return
         with self._lock:
             if self._state.outage is None and (cause := self._probe_outage_cause()) is not None:
-                self._state.outage = Outage(self._state.clock.now(), cause)
-                store = capitalize_first(self._state.store_title)
-                _log.error("%s is unavailable, pausing all work: %s", store, cause)
+                self._logged_kinds = {"", classify_outage(cause)}
+                self._state.outage = Outage(self._state.clock.now(), str(cause), error=cause)
+                self._log_cause("%s is unavailable, pausing all work: %s", cause)
             error.already_logged = self._state.outage is not None
 
     def check_recovery(self) -> bool:
@@ -61,20 +64,33 @@ class VaultOutageDetector:
         if outage is None:
             return False
         if (cause := self._probe_outage_cause()) is not None:
-            self._state.outage = replace(outage, cause=cause)
+            self._state.outage = replace(outage, cause=str(cause), error=cause)
+            if (kind := classify_outage(cause)) not in self._logged_kinds:
+                self._logged_kinds.add(kind)
+                self._log_cause("%s is still unavailable: %s", cause)
             return False
         seconds = (self._state.clock.now() - outage.since).total_seconds()
         store = capitalize_first(self._state.store_title)
-        _log.warning("%s is available again after %s, resuming work", store, format_age(seconds))
+        _log.warning(
+            "%s is available again after %s, resuming work",
+            store,
+            format_age(seconds),
+            extra=tag_reason(outage.error),
+        )
         self._state.outage = None
         return True
 
-    def _probe_outage_cause(self) -> str | None:
+    def _log_cause(self, message: str, cause: ServiceError) -> None:
+        # As text, because a login's error is shared, and may be marked as already logged.
+        store = capitalize_first(self._state.store_title)
+        _log.error(message, store, str(cause), extra=tag_reason(cause))
+
+    def _probe_outage_cause(self) -> ServiceError | None:
         """Read the probe document, and return the error if it indicates an outage, or else None."""
         try:
             self._read_probe_document()
         except (TransientError, UnauthorizedError) as error:
-            return str(error)
+            return error
         except ServiceError:
             return None  # any other error is a response, so Vault is available
         return None

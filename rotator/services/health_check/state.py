@@ -9,12 +9,14 @@ from rotator.core.formatting import format_names
 from rotator.core.model.liveness import NOT_STARTED
 from rotator.core.reasons import Reason
 from rotator.engine.observation.ledgers import read_ledger
+from rotator.engine.storage.alert_record import find_undelivered_alert
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ServiceError
 from rotator.services.health_check.result import CheckResult, suggest_fix
 from rotator.services.schedule.lookup import add_schedule_advice
 from rotator.services.status.report import StatusReport
 from rotator.wiring import Runtime
+from rotator.wiring.alert_records import identify_configuration
 
 
 def check_customers(runtime: Runtime) -> Iterator[CheckResult]:
@@ -82,6 +84,14 @@ def check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
         description = add_schedule_advice(runtime.config.source, description)
     hint = description.advice
     yield CheckResult("last run", True, description.state, hint, warning=bool(hint) and not is_new)
+
+
+def check_undelivered_alerts(runtime: Runtime) -> Iterator[CheckResult]:
+    """Yield a warning if no destination has accepted a pending notification."""
+    if runtime.notifier is None:
+        return
+    if problem := find_undelivered_alert(runtime.ledgers, identify_configuration(runtime.config)):
+        yield CheckResult("undelivered alerts", True, problem.cause, problem.advice, warning=True)
 
 
 def _has_only_imported_keys(runtime: Runtime) -> bool:

@@ -30,6 +30,7 @@ from rotator.services.health_check.served_keys import check_served_keys
 from rotator.services.health_check.state import (
     check_customers,
     check_last_run,
+    check_undelivered_alerts,
     find_operator_question,
 )
 from rotator.services.health_check.vault import VaultChecks
@@ -128,6 +129,7 @@ def _run_online_checks(
             _check_clocks(runtime, store, openrouter_time),
             check_write_quota(runtime),
             *check_last_run(runtime),
+            *check_undelivered_alerts(runtime),
         ]
     if key_result.ok and store_usable:
         results.append(check_key_ages(runtime, warn))

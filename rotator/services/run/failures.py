@@ -56,7 +56,8 @@ def report_audit_failure(
         if last_run is None or not last_run.is_daemon_running(context.clock.now()):
             write_liveness(context, rules_digest=config.rules, is_daemon=False)
         if sender.notifier is not None:
-            notify_audit_unavailable(sender.notifier, context, error)
+            # A working daemon never reads the local file, so it would not resolve an alert there.
+            notify_audit_unavailable(sender.notifier, context, None if is_daemon else config, error)
 
 
 def report_run_failure(runtime: Runtime, caller: Caller, error: Exception) -> None:
@@ -76,7 +77,7 @@ def report_configuration_error(config: Config, caller: Caller, error: Configurat
         return
     with _warning_on_failure(caller), open_runtime(config, Mode.WRITE_STORE, caller) as runtime:
         if runtime.notifier is not None:
-            notify_configuration_error(runtime.notifier, runtime.context(asks=False), error)
+            notify_configuration_error(runtime.notifier, runtime.context(asks=False), config, error)
 
 
 def _was_reported_recently(context: Context) -> bool:

@@ -11,11 +11,7 @@ from rotator.core.model.actions import Action, summarize_actions
 from rotator.core.model.health import Attempt, assess_health
 from rotator.core.planner.status import TargetStatus
 from rotator.daemon.expiry_alerts import collect_expiry_alerts
-from rotator.daemon.notifications import (
-    identify_configuration,
-    notify_operator_action_required,
-    notify_run_result,
-)
+from rotator.daemon.notifications import notify_operator_action_required, notify_run_result
 from rotator.daemon.once import run_once
 from rotator.engine.context import Context
 from rotator.engine.operations.outcome import describe_blocker
@@ -34,6 +30,7 @@ from rotator.errors import (
 from rotator.services.common.connection import Caller, current_operator, open_runtime
 from rotator.services.run.failures import report_audit_failure, report_run_failure
 from rotator.wiring import Runtime
+from rotator.wiring.alert_records import identify_configuration, locate_alert_file
 from rotator.wiring.mode import Mode
 from rotator.wiring.ping import ping_if_configured
 
@@ -138,7 +135,7 @@ def _start_and_reconcile(
     except OperatorActionRequiredError as error:
         if runtime.notifier is not None:
             notify_operator_action_required(
-                runtime.notifier, runtime.context(asks=False), str(error)
+                runtime.notifier, runtime.context(asks=False), str(error), config=runtime.config
             )
         raise
     except TransientError as error:
@@ -201,6 +198,7 @@ def _reconcile_and_notify(
             key_alerts=key_alerts,
             evidence=evidence,
             configuration_id=identify_configuration(config),
+            alert_file=locate_alert_file(config),
         )
         evidence = replace(evidence, has_undelivered_alerts=not is_delivered)
     refresh_stored_documents(context, config.groups)

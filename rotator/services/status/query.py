@@ -16,6 +16,7 @@ from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.engine.observation.peer_ledgers import select_possible_peers
 from rotator.engine.observation.unconfigured_targets import find_unconfigured_targets_past_deadline
 from rotator.engine.spend_monitor import find_current_spend_anomalies, read_credit
+from rotator.engine.storage.alert_record import find_undelivered_alert
 from rotator.engine.storage.incidents import read_incidents
 from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.usage_reports import load_usage
@@ -37,6 +38,7 @@ from rotator.services.status.customers import (
 from rotator.services.status.observation import check_targets, observe_targets, preview_targets
 from rotator.services.status.report import StatusReport, StatusRow, get_sort_key
 from rotator.wiring import Runtime
+from rotator.wiring.alert_records import identify_configuration
 from rotator.wiring.mode import Mode
 
 _ROUTINE_STATES = frozenset(
@@ -93,6 +95,11 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
             )
             status = replace(status, incidents=tuple(incidents))
             status = _add_stopped_schedule(config, status)
+            if runtime.notifier is not None:
+                undelivered = find_undelivered_alert(
+                    runtime.ledgers, identify_configuration(config)
+                )
+                status = replace(status, undelivered_alert=undelivered)
         if not names:
             status = _add_account_warnings(runtime.context(), status)
         if status.openrouter_error is None:

@@ -104,6 +104,7 @@ class StatusReport:
         stopped_schedule: in `status`, a warning that steps are late because the daemon or the
             schedule has stopped, or None.
         unaccounted: in `status`, the keys near a target that rotator does not manage.
+        undelivered_alert: in `status`, a warning that a notification has reached nobody, or None.
     """
 
     rows: list[StatusRow]
@@ -126,6 +127,7 @@ class StatusReport:
     failed_reads: tuple[ServiceError, ...] = ()
     stopped_schedule: Problem | None = None
     unaccounted: UnaccountedReport = field(default_factory=UnaccountedReport, kw_only=True)
+    undelivered_alert: Problem | None = field(default=None, kw_only=True)
 
     def throttled_until(self) -> datetime | None:
         """Return when the last target that got an HTTP 429 will retry, or None if none waits."""

@@ -45,6 +45,7 @@ from rotator.services.uninstall.vault import (
     find_vault_leftovers,
 )
 from rotator.wiring import Runtime
+from rotator.wiring.alert_records import locate_alert_file
 from rotator.wiring.mode import Mode
 
 _OWN_PATHS = (
@@ -161,6 +162,7 @@ def remove_installation(
     if plan is not None:
         with open_runtime(config, Mode.UNINSTALL, caller) as runtime:
             _execute_plan(runtime, plan, caller, callbacks)
+    locate_alert_file(config).remove()
     if config.vault is None:
         return VaultLeftovers(empty_mount=None, role_path=None, policies=())
     with open_runtime(config, Mode.READ_STORE, caller) as runtime:

@@ -91,6 +91,22 @@ def test_new_alerts_are_sent_once_in_a_single_notification(
     assert "secret-token" not in caplog.text
 
 
+def test_a_refused_alert_stays_pending_if_a_replica_writes_during_the_send(context, receiver):
+    alerts = blocked_alerts("billing")
+    replica = messages(Secret(receiver.url))
+
+    def list_destinations():
+        replica.send_new_alerts(context, alerts)
+        return [Secret(receiver.url)]
+
+    receiver.status = 404
+    replica.send_new_alerts(context, alerts)
+    AlertDispatcher(Notifier(list_destinations), "test").send_new_alerts(context, alerts)
+    receiver.status = 200
+    replica.send_new_alerts(context, alerts)
+    assert len(receiver.messages) == 1
+
+
 def test_an_id_in_a_notification_cannot_become_a_mention_or_a_link(
     context: Context, receiver: Receiver
 ) -> None:

@@ -14,12 +14,19 @@ from rotator.core.model.alerts import AlertSet, find_new_alerts, mark_alerts_sen
 from rotator.daemon import notifications
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import NotificationLoop
+from rotator.engine.resync import resync
 from rotator.errors import OutcomeUnknownError
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
-from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.integration.daemon.harness import (
+    WATCH_EVERY_SECOND,
+    ShiftedClock,
+    running,
+    wait_until_resynced,
+    wait_until_rotated,
+)
 from tests.support.notifications import Receiver
 from tests.support.stand import DUE, Stand, eventually
 from tests.unit.core.builders import DAY, NOW
@@ -82,6 +89,23 @@ def test_a_vault_outage_and_its_recovery_are_each_notified_once(
     assert over == "Vault is available again, and rotator has resumed work"
 
 
+def test_a_cause_that_needs_another_action_is_logged_and_notified_once(stand, receiver, caplog):
+    vault = stand.sandbox.vault
+    stand.write(daemon=WATCH_EVERY_SECOND)
+    with running(stand) as daemon, messages(daemon, stand, receiver) as notification_loop:
+        wait_until_resynced(daemon)
+        vault.sealed = True
+        vault.revoke(stand.sandbox.vault_token)
+        for cause in ("sealed", "rejects the token") * 2:
+            vault.sealed = cause == "sealed"
+            eventually(lambda cause=cause: cause in str(daemon.state.outage), "the cause is known")
+            notification_loop.send()
+    sealed, rejected = (notification["message"] for notification in receiver.messages)
+    assert sealed.count("is sealed") == rejected.count("rejects the token") == 1
+    records = [record for record in caplog.records if record.name.endswith("vault_health")]
+    assert [record.json_fields["reason"] for record in records] == ["unavailable", "unauthorised"]
+
+
 def test_an_outage_that_begins_with_a_write_is_logged_once(stand: Stand) -> None:
     with running(stand) as daemon:
         wait_until_resynced(daemon)
@@ -142,6 +166,35 @@ def test_a_daemon_that_starts_during_an_outage_notifies_too(
         notification_loop.send()
         notification_loop.send()
     assert len(receiver.messages) == 2
+
+
+def test_the_resync_after_an_outage_does_not_repeat_a_requested_rotation(stand, monkeypatch):
+    def resync_after_the_workers(*arguments, **options):
+        daemon._reconciler.enqueue("billing-api")
+        wait_until_rotated(daemon)
+        return resync(*arguments, **options)
+
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        resynced_at = daemon.state.resynced_at
+        monkeypatch.setattr("rotator.daemon.account_watch.resync", resync_after_the_workers)
+        daemon.state.registry.request_rotation_of_all()
+        daemon._account_watcher.resync_job.start()
+        eventually(lambda: daemon.state.resynced_at != resynced_at, "the resync is over")
+    assert len(stand.issued()) == 2
+
+
+def test_the_daemon_questions_the_address_only_if_a_redirect_lasts(stand, caplog):
+    stand.write(daemon=WATCH_EVERY_SECOND)
+    clock = ShiftedClock()
+    with running(stand, clock) as daemon:
+        wait_until_resynced(daemon)
+        stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, api="vault", status=307, count=None))
+        eventually(lambda: "redirected" in caplog.text and daemon.state.outage, "an outage")
+        assert "vault.address" not in caplog.text
+        clock.shift += timedelta(minutes=1)
+        eventually(lambda: "vault.address" in caplog.text, "the advice")
+    assert "vault.address" in stand.call("rotate", "billing-api").output
 
 
 def test_one_secret_that_fails_stops_no_other_target(stand: Stand) -> None:

@@ -1,0 +1,82 @@
+"""Stores which alerts were sent, and whether a notification is waiting for a destination."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from rotator.core.model.alerts import SentAlerts, decode_sent_alerts, encode_sent_alerts
+from rotator.engine.context import Context
+from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
+from rotator.engine.storage.usage_reports import spend_document_name
+from rotator.errors import Problem, ServiceError
+from rotator.ports import LedgerStore
+
+_DOCUMENT = spend_document_name("told")
+"""Stored with the spending reports, because the Vault policies of 0.2.0 allow that path."""
+
+_MAX_UNDELIVERED = 20
+"""A configuration that is removed while its destinations fail never deletes its entry."""
+
+
+@dataclass(frozen=True, slots=True)
+class AlertRecord:
+    """The stored record.
+
+    Attributes:
+        undelivered: by configuration, why no destination accepted a pending notification. 0.8.0
+            ignores this field, and drops it when it sends that notification.
+    """
+
+    sent: SentAlerts = field(default_factory=dict)
+    undelivered: Mapping[str, str] = field(default_factory=dict)
+
+    def with_subjects(self, changes: SentAlerts) -> AlertRecord:
+        """Return the record with some subjects replaced. A subject without alerts is removed."""
+        sent = {subject: times for subject, times in {**self.sent, **changes}.items() if times}
+        return AlertRecord(sent, self.undelivered)
+
+
+def read_alert_record(ledgers: LedgerStore) -> tuple[AlertRecord, int]:
+    """Return the record and its version. A damaged record is empty, so alerts are sent again.
+
+    Raises:
+        ServiceError: a read failed.
+    """
+    stored = read_chunked_document(ledgers, _DOCUMENT)
+    sent: SentAlerts = {}
+    with suppress(ValueError, TypeError, KeyError, AttributeError):
+        sent = decode_sent_alerts(stored.document or {})
+    return AlertRecord(sent, _decode_undelivered(stored.document)), stored.version
+
+
+def write_alert_record(context: Context, record: AlertRecord, version: int) -> bool:
+    """Write the record by check-and-set. Return False if another process wrote first.
+
+    Raises:
+        ServiceError, AuditUnavailableError: the write failed, or its outcome is unknown.
+    """
+    document = encode_sent_alerts(record.sent)
+    if record.undelivered:  # a list, because Vault sorts the members of an object
+        document["undelivered"] = list(map(list, record.undelivered.items()))[-_MAX_UNDELIVERED:]
+    return write_chunked_document(context, _DOCUMENT, document, version, "told")
+
+
+def find_undelivered_alert(ledgers: LedgerStore, configuration_id: str) -> Problem | None:
+    """Return a warning if the record can be read, and shows that a notification reached nobody."""
+    with suppress(ServiceError):
+        if error := _decode_undelivered(ledgers.read(_DOCUMENT).document).get(configuration_id):
+            return Problem(
+                f"No destination has accepted a pending notification ({error})",
+                "fix or replace the destination, and run `rotator notify test`; rotator keeps trying",
+            )
+    return None
+
+
+def _decode_undelivered(document: Mapping[str, Any] | None) -> dict[str, str]:
+    try:
+        return {str(name): str(error) for name, error in (document or {})["undelivered"]}
+    except (ValueError, TypeError, KeyError):
+        return {}
