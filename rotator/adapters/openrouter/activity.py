@@ -6,10 +6,11 @@ One malformed row invalidates the response, because skipping the row would under
 from __future__ import annotations
 
 from datetime import datetime
+from math import inf
 from typing import Any
 
 from rotator.adapters.openrouter.errors import RequestResult
-from rotator.core.spending.activity import ActivityRow
+from rotator.core.spending.activity import ActivityCounts, ActivityRow
 from rotator.core.spending.usage import SpendAmount
 from rotator.network.sanitize import sanitize_message
 
@@ -38,7 +39,13 @@ def _parse_row(row: Any) -> ActivityRow:
         day=datetime.fromisoformat(row["date"]).date(),
         model=sanitize_message(row["model"]) or "(unknown)",
         spent=SpendAmount(_parse_amount(row["usage"]), _parse_amount(row["byok_usage_inference"])),
+        counts=ActivityCounts(*(_parse_count(row.get(name)) for name in ActivityCounts._fields)),
     )
+
+
+def _parse_count(value: Any) -> int | None:
+    """Return None for an unusable count, because the amounts are valid without it."""
+    return int(value) if type(value) in (int, float) and 0 <= value < inf else None
 
 
 def _parse_amount(value: Any) -> float:

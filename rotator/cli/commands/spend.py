@@ -89,7 +89,8 @@ def spend(
     start at midnight UTC.
 
     `--by day` and `--by model` report the last 30 completed days: of the whole account, or with
-    NAME, of all keys of one target or customer.
+    NAME, of all keys of one target or customer. If no target has that name, NAME is the name or
+    hash of one key.
 
     \b
     Examples:

@@ -23,7 +23,13 @@ from rotator.cli.output import (
     warn,
 )
 from rotator.core.formatting import format_money, format_timestamp, pluralize
-from rotator.core.spending.activity import ActivityReport, format_cents, format_day
+from rotator.core.spending.activity import (
+    ActivityCounts,
+    ActivityReport,
+    format_cents,
+    format_day,
+    sum_counts,
+)
 from rotator.core.spending.usage import REPORT_DECIMALS, SpendAmount
 from rotator.errors import ServiceError
 from rotator.services.account.activity import UnusableLedgerError, query_activity
@@ -39,7 +45,13 @@ class _Line:
 
     name: str
     spent: SpendAmount
+    totals: ActivityCounts
     is_lower_bound: bool
+
+    @property
+    def counts(self) -> ActivityCounts:
+        """The requests and tokens, with None for a lower bound of zero."""
+        return ActivityCounts() if self.is_lower_bound and not any(self.totals) else self.totals
 
     @property
     def amounts(self) -> tuple[float | None, ...]:
@@ -55,11 +67,13 @@ def report_activity(
 ) -> int:
     """Print the spending by "day" or by "model", and return the exit code."""
     if len(names) > 1:
-        raise click.UsageError(f"--by {by} takes the name of one target or customer, or no name")
+        raise click.UsageError(
+            f"--by {by} takes the name of one target, customer or key, or no name"
+        )
     config = session.load_config(lenient=True)
     targets = resolve_names(config, names)
     try:
-        report = query_activity(config, targets, terminal_caller())
+        subject, report = query_activity(config, targets, terminal_caller())
     except UnusableLedgerError as error:
         warn(str(error))
         return exit_codes.ATTENTION
@@ -73,16 +87,27 @@ def report_activity(
     elif as_csv:
         _print_report_csv(report, by)
     else:
-        _print_report(report, by, targets)
+        _print_report(report, by, subject)
     return exit_codes.DONE
 
 
 def _list_lines(report: ActivityReport, by: str) -> list[_Line]:
+    rows = report.rows
     incomplete = report.incomplete_days
     if by == "day":
-        days = report.sum_by_day().items()
-        return [_Line(day.isoformat(), spent, day in incomplete) for day, spent in days]
-    return [_Line(model, spent, bool(incomplete)) for model, spent in report.sum_by_model().items()]
+        return [
+            _Line(
+                str(day),
+                spent,
+                sum_counts(row for row in rows if row.day == day),
+                day in incomplete,
+            )
+            for day, spent in report.sum_by_day().items()
+        ]
+    return [
+        _Line(name, spent, sum_counts(row for row in rows if row.model == name), bool(incomplete))
+        for name, spent in report.sum_by_model().items()
+    ]
 
 
 def _report_to_json(report: ActivityReport, by: str) -> dict[str, Any]:
@@ -92,6 +117,7 @@ def _report_to_json(report: ActivityReport, by: str) -> dict[str, Any]:
         activity: a row for each `day`, oldest first. With `--by model`, each row has a `model`
             instead, and the most expensive model is first
         spent, byok, at_least: with `at_least`, the amounts are lower bounds, or null if unknown
+        requests, prompt_tokens, completion_tokens: including BYOK, or null if unknown
         incomplete_days: the days that [may lack some spending](spending.md#see-spending-by-day-and-model)
     """
     start = datetime.combine(report.days[0], time(), UTC)
@@ -104,6 +130,7 @@ def _report_to_json(report: ActivityReport, by: str) -> dict[str, Any]:
                 "spent": line.amounts[0],
                 "byok": line.amounts[1],
                 "at_least": line.is_lower_bound,
+                **line.counts._asdict(),
             }
             for line in _list_lines(report, by)
         ],
@@ -117,15 +144,14 @@ def _print_report_csv(report: ActivityReport, by: str) -> None:
     for line in _list_lines(report, by):
         spent, byok = line.amounts
         cents = None if spent is None else round(100 * spent)
-        rows.append((line.name, spent, byok, cents, str(line.is_lower_bound).lower()))
-    print_csv((by, "spent", "byok", "cents", "at_least"), rows)
+        rows.append((line.name, spent, byok, cents, str(line.is_lower_bound).lower(), *line.counts))
+    print_csv((by, "spent", "byok", "cents", "at_least", *ActivityCounts._fields), rows)
     for caveat in _list_caveats(report):
         warn(caveat)
 
 
-def _print_report(report: ActivityReport, by: str, targets: Sequence[str]) -> None:
-    """Print the table, the total of the targets or else of the account, and what is incomplete."""
-    subject = f"the keys of {' and '.join(targets)}" if targets else "the account"
+def _print_report(report: ActivityReport, by: str, subject: str) -> None:
+    """Print the table, the total of `subject`, and what is incomplete."""
     period = f"{format_day(report.days[0])} to {format_day(report.days[-1])} (UTC)"
     total = report.total
     if report.rows or (report.gap_days and by == "day"):
@@ -164,6 +190,9 @@ def _print_lines(lines: Sequence[_Line], by: str) -> None:
         [line.name, *(_format_amount(amount, line) for amount in line.amounts)][: len(header)]
         for line in lines
     ]
+    header += ["REQUESTS", "TOKENS IN", "TOKENS OUT"]
+    for row, line in zip(rows, lines, strict=True):
+        row.extend("unknown" if count is None else f"{count:,}" for count in line.counts)
     amount_columns = range(1, len(header))
     used_columns = sum(max(map(len, cells)) + 2 for cells in zip(header, *rows, strict=True))
     bar_columns = min(_MAX_BAR_COLUMNS, terminal_width() - used_columns - 1)

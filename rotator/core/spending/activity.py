@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta
+from typing import NamedTuple
 
 from rotator.core.spending.usage import SpendAmount
 
@@ -15,6 +16,14 @@ _SETTLING_TIME = timedelta(minutes=30)
 """How long a day's figures grow after midnight UTC. A request counts for the day of its start."""
 
 
+class ActivityCounts(NamedTuple):
+    """Numbers of requests and tokens, including BYOK. None means unknown."""
+
+    requests: int | None = None
+    prompt_tokens: int | None = None
+    completion_tokens: int | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class ActivityRow:
     """Spending on one model on one UTC day. A model has a row for each provider that served it."""
@@ -22,6 +31,7 @@ class ActivityRow:
     day: date
     model: str
     spent: SpendAmount
+    counts: ActivityCounts = field(default_factory=ActivityCounts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +94,12 @@ class ActivityReport:
         for row in self.rows:
             series[row.model][(row.day - self.days[0]).days] += row.spent.credits
         return series
+
+
+def sum_counts(rows: Iterable[ActivityRow]) -> ActivityCounts:
+    """Return the rows' totals. A total is unknown if any of its parts is."""
+    columns = zip(ActivityCounts(0, 0, 0), *(row.counts for row in rows), strict=True)
+    return ActivityCounts(*(None if None in column else sum(column) for column in columns))
 
 
 def list_activity_days(now: datetime) -> tuple[date, ...]:

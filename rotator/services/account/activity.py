@@ -1,4 +1,4 @@
-"""Reads the spending by day and model: of the account, or of a target across its rotations."""
+"""Reads the spending by day and model: of the account, a target or a single key."""
 
 from __future__ import annotations
 
@@ -7,6 +7,9 @@ from datetime import datetime
 from http import HTTPStatus
 
 from rotator.config import Config
+from rotator.core.customers.settings import is_valid_customer_id
+from rotator.core.formatting import quote_untrusted
+from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import Finding
 from rotator.core.spending.activity import (
@@ -19,10 +22,11 @@ from rotator.core.spending.activity import (
 from rotator.core.spending.key_spans import compute_key_spans, iter_forgotten_spans
 from rotator.engine.context import iter_ledger_versions
 from rotator.engine.observation.ledgers import observe_ledger, parse_ledger_record
-from rotator.errors import RejectedError
+from rotator.errors import RejectedError, ServiceError
+from rotator.services.account.keys import select_entry
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import InvalidRequestError
-from rotator.services.common.selection import validate_spender_names
+from rotator.services.common.selection import validate_target_names
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
@@ -31,8 +35,13 @@ class UnusableLedgerError(Exception):
     """A target's keys are unknown, because its ledger is corrupt or from a newer release."""
 
 
-def query_activity(config: Config, targets: Collection[str], caller: Caller) -> ActivityReport:
-    """Return the activity of the targets' keys or, without targets, of the whole account.
+def query_activity(
+    config: Config, targets: Collection[str], caller: Caller
+) -> tuple[str, ActivityReport]:
+    """Return whose activity was read, and the activity. Without names, it is the account's.
+
+    Args:
+        targets: the names of targets, or else one key's name or hash prefix.
 
     Raises:
         InvalidRequestError: a name is unknown or that of a group, or no target has had a key.
@@ -46,27 +55,55 @@ def query_activity(config: Config, targets: Collection[str], caller: Caller) -> 
                 "request: name one customer, or omit the name for the whole account"
             )
     with open_runtime(config, Mode.SPEND, caller) as runtime:
-        if targets:
-            return _join_keys(runtime, _read_ledgers(runtime, targets))
-        return build_activity_report(runtime.issuer.activity(), runtime.clock.now())
+        if not targets:
+            report = build_activity_report(runtime.issuer.activity(), runtime.clock.now())
+            return _describe_scope(runtime, caller), report
+        if ledgers := _read_ledgers(runtime, targets):
+            return f"the keys of {' and '.join(targets)}", _join_keys(runtime, ledgers)
+        key = _select_key(runtime, targets, caller)
+        report = build_activity_report(runtime.issuer.activity(key.hash), runtime.clock.now())
+        return f"the key {key.hash[:12]} {quote_untrusted(key.name)}", report
+
+
+def _describe_scope(runtime: Runtime, caller: Caller) -> str:
+    """Name what the activity covers. A key that is limited to a workspace cannot list the others."""
+    try:
+        runtime.issuer.list_workspaces()
+    except ServiceError as error:
+        caller.warn(f"the report may cover only the management key's workspace: {error}")
+        return "the visible workspaces"
+    return "the account"
+
+
+def _select_key(runtime: Runtime, names: Collection[str], caller: Caller) -> IssuedKey:
+    """Return the key that a name without a ledger refers to, unless a target has that name."""
+    try:
+        validate_target_names(runtime.config, names)
+    except InvalidRequestError as no_target:
+        if runtime.config.ignored:  # The skipped entry may be the target that is meant.
+            raise
+        try:
+            return select_entry(runtime.issuer, min(names), caller, accepts_name=True).key
+        except InvalidRequestError as no_key:
+            raise InvalidRequestError(f"{no_target}\n{no_key}") from None
+    raise InvalidRequestError(
+        f"cannot report {', '.join(names)}: rotator has recorded no key under that name. "
+        "`rotator spend` lists the names that have a key"
+    )
 
 
 def _read_ledgers(runtime: Runtime, targets: Collection[str]) -> dict[str, Ledger]:
     """Return the ledgers by target name. A removed target may still have a ledger."""
     ledgers = {}
     for name in targets:
+        if not all(map(is_valid_customer_id, name.split("/", 1))):
+            continue  # A key's name is free text, which the store may reject as a path.
         observed = observe_ledger(runtime.ledgers, name)
         if observed.error is not None:
             finding = Finding(observed.error, observed.error_detail)
             raise UnusableLedgerError(f"cannot find the keys of {name}: {finding.sentence}")
         if observed.ledger is not None:
             ledgers[name] = observed.ledger
-    if not ledgers:
-        validate_spender_names(runtime.config, targets)
-        raise InvalidRequestError(
-            f"cannot report {', '.join(targets)}: rotator has recorded no key under that name. "
-            "`rotator spend` lists the names that have a key"
-        )
     return ledgers
 
 

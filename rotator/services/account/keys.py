@@ -197,7 +197,7 @@ def change_key_state(
     """
     mode = Mode.KEYS_DISABLE if request.disabled else Mode.KEYS_ENABLE
     with open_runtime(config, mode, caller) as runtime:
-        entry = _select_entry(runtime.issuer, request.hash_prefix, caller, accepts_name=False)
+        entry = select_entry(runtime.issuer, request.hash_prefix, caller, accepts_name=False)
         if entry.key.disabled is request.disabled:
             return KeyStateResult(entry.key, changed=False)
         if request.disabled and not confirm(entry):
@@ -221,7 +221,7 @@ def change_key_limit(
             `change_key_state`.
     """
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
-        entry = _select_entry(runtime.issuer, request.reference, caller, accepts_name=True)
+        entry = select_entry(runtime.issuer, request.reference, caller, accepts_name=True)
         if caller.has_terminal:  # do not ask about a change that would then be refused
             owners = find_owners(*runtime.load_targets(runtime.context()))
             _ensure_unused(owners, entry.key, Mode.KEYS_LIMIT)
@@ -276,7 +276,7 @@ def _list_entries(
     return sorted(entries, key=lambda entry: (-(entry.key.credits.monthly or 0), entry.key.name))
 
 
-def _select_entry(
+def select_entry(
     issuer: KeyIssuer, reference: str, caller: Caller, *, accepts_name: bool
 ) -> KeyListEntry:
     """Return the only key with this hash prefix or else this name, or raise `InvalidRequestError`.

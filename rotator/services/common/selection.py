@@ -55,7 +55,7 @@ def validate_spender_names(config: Config, names: Iterable[str]) -> None:
         message = str(error)
         raise InvalidRequestError(
             f"{message}{'' if message.endswith('?') else '.'} For an unmanaged key, run "
-            "`rotator spend` without a name, or see https://openrouter.ai/activity"
+            "`rotator spend` without a name, or add `--by day`"
         ) from None
 
 

@@ -23,6 +23,7 @@ from tests.support.stand import QUICK
 pytestmark = pytest.mark.usefixtures("fixed_date")
 
 SLOW = 'every = "90d"\ngrace = "20d"'
+COUNTS = ("requests", "prompt_tokens", "completion_tokens")
 ROW = {"date": "2026-12-15", "model": "a/b", "usage": 1, "byok_usage_inference": 0}
 
 
@@ -72,8 +73,10 @@ def test_the_account_has_the_last_30_completed_days_with_byok_apart(stand):
     assert report_days(stand) == (charged, [])
     large = round(sum(charged.values()) - 0.3, 2)
     assert stand.document("spend", "--by", "model")["activity"] == [
-        {"model": "a/large", "spent": large, "byok": 15, "at_least": False},
-        {"model": "b/small", "spent": 0.3, "byok": 0, "at_least": False},
+        {"model": "a/large", "spent": large, "byok": 15, "at_least": False}
+        | dict.fromkeys(COUNTS, 60),
+        {"model": "b/small", "spent": 0.3, "byok": 0, "at_least": False}
+        | dict.fromkeys(COUNTS, 30),
     ]
 
 
@@ -100,7 +103,7 @@ def test_a_target_joins_its_keys_and_a_deleted_key_affects_only_its_own_days(sta
     assert amounts == dict.fromkeys(before) | overlap | later
     assert incomplete == [*before, *overlap, last_day]
     text = " ".join(stand.call("spend", "billing-api", "--by", "day").stdout.split())
-    assert "2026-12-18 unknown unknown 2026-12-19 at least $1.38" in text
+    assert f"2026-12-18 {'unknown ' * 5}2026-12-19 at least $1.38" in text
     assert "5 days are incomplete" in text
     assert "2026-12-18,,,,true" in stand.call("spend", "billing-api", "--by", "day", "--csv").stdout
 
@@ -209,7 +212,7 @@ def test_the_name_of_a_model_stays_text(stand):
 def test_only_a_terminal_gets_bars(stand):
     respond_with(stand, json.dumps({"data": [ROW, ROW | {"model": "c/d", "usage": 4}]}))
     lines = on_a_terminal(stand, "spend", "--by", "model")
-    assert [line.count("█") for line in lines[1:3]] == [40, 10]
+    assert [line.count("█") for line in lines[1:3]] == [32, 8]
     assert "█" not in stand.call("spend", "--by", "model").stdout
 
 
@@ -218,7 +221,7 @@ def test_a_request_that_the_activity_cannot_answer_is_a_usage_error(stand):
     for arguments, message in (
         ("--month 2026-11", "last 30 completed days"),
         ("--over 0", "last 30 completed days"),
-        ("billing-api other", "one target or customer"),
+        ("billing-api other", "one target, customer or key"),
         ("customers", "name one customer"),
         ("biling-api", 'did you mean "billing-api"'),
         ("billing-api", "has recorded no key"),
@@ -226,3 +229,46 @@ def test_a_request_that_the_activity_cannot_answer_is_a_usage_error(stand):
         result = stand.call("spend", "--by", "day", *arguments.split())
         assert result.exit_code == 2
         assert message in result.stderr
+
+
+@pytest.mark.parametrize(
+    "name", ["notebook", "Ann's key #2 (50%?)", "team/ann", "CI / nightly.", "../x", "日本"]
+)
+def test_an_unmanaged_key_is_found_by_its_name_or_hash(stand, name):
+    key = key_hash(stand.make_key(name))
+    stand.sandbox.account.spend(key_hash(stand.make_key("other")), 99)
+    charged = spend_for_days(stand, key, 2)
+    assert report_days(stand, name) == report_days(stand, key[:12]) == (charged, [])
+
+
+def test_the_name_of_a_target_wins_and_a_shared_name_needs_a_hash(stand):
+    keys = [key_hash(stand.make_key(name)) for name in ("billing-api", "twin", "twin")]
+    spend_for_days(stand, keys[0], 1)
+    assert stand.call("spend", "billing-api", "--by", "day").exit_code == 2
+    stand.call("run", "--once")
+    assert report_days(stand, "billing-api") == ({}, [])
+    result = stand.call("spend", "twin", "--by", "day")
+    assert result.exit_code == 2
+    assert [key[:12] in result.stderr for key in keys] == [False, True, True]
+
+
+def test_counts_are_the_last_columns_and_a_missing_one_is_unknown(stand):
+    row = ROW | {"requests": 2, "prompt_tokens": 700}
+    respond_with(stand, json.dumps({"data": [row, row | {"completion_tokens": 5}]}))
+    header, cells = csv.reader(io.StringIO(stand.call("spend", "--by", "model", "--csv").stdout))
+    assert (header[4:], cells[5:]) == (["at_least", *COUNTS], ["4", "1400", ""])
+
+
+def test_the_activity_of_one_workspace_is_not_called_the_account(stand):
+    account = stand.sandbox.account
+    body = {"name": "lab", "workspace_id": account.add_workspace("Lab", "lab")}
+    account.spend(
+        account.create_key(f"Bearer {stand.sandbox.management_key}", body)["data"]["hash"], 99
+    )
+    spend_for_days(stand, key_hash(stand.make_key()), 1)
+    assert "the account spent $100.38" in stand.call("spend", "--by", "model").stdout
+    account.only_workspace = account.default_workspace
+    result = stand.call("spend", "--by", "model")
+    assert "spent $1.38" in result.stdout
+    assert "account" not in result.stdout
+    assert "workspace" in result.stderr

@@ -76,10 +76,9 @@ def test_a_percentage_may_have_its_sign(account) -> None:
 
 def test_a_mistaken_key_name_says_where_that_spending_is(account) -> None:
     monitor_unmanaged_keys(account)
-    for by in ("target", "day"):
-        result = account.call("spend", "notebook", "--by", by)
-        assert result.exit_code == 2
-        assert "For an unmanaged key, run `rotator spend` without a name" in result.stderr
+    result = account.call("spend", "notebook")
+    assert result.exit_code == 2
+    assert "For an unmanaged key, run `rotator spend` without a name" in result.stderr
 
 
 def test_a_limit_that_is_given_as_an_option_gets_the_right_form(stand) -> None:
