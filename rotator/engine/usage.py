@@ -57,7 +57,7 @@ def update_usage(
 ) -> Mapping[str, BudgetUsage]:
     """Update the cached usage from a listing, and return each target's spending against its limit.
 
-    The usage is saved only if a key has disappeared and `snapshots` is not empty.
+    The usage is saved only if a key has disappeared, and the targets, if any, are observed.
 
     The cache is left unchanged if it has no figures for today yet, or around midnight UTC.
     """
@@ -72,7 +72,7 @@ def update_usage(
         and _is_from_same_day(previous, current)
         and not is_near_daily_reset(current.observed_at)
     ):
-        if observed and any(
+        if (observed or not context.fleet.index.all_targets()) and any(
             key.spent.seen_at == previous.observed_at and current.keys.get(key_prefix) is key
             for key_prefix, key in previous.keys.items()
         ):
