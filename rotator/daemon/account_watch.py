@@ -23,6 +23,7 @@ from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
 from rotator.daemon.spending_watch import SpendingWatcher
 from rotator.engine.age_recorder import record_key_ages
+from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import poll_key_listing
@@ -187,7 +188,24 @@ class AccountWatcher:
             return
         for name in changed_targets:
             self._reconciler.enqueue(name, listing)
+        if state.resynced_at is not None:
+            self._poll_anomalies(context, listing, is_resync=False)
         self._publish_spending(context, listing, is_resync=False)
+
+    def _poll_anomalies(
+        self, context: Context, listing: AccountListing, *, is_resync: bool
+    ) -> None:
+        state = self._state
+        unmanaged = state.config.openrouter.warn_unmanaged_keys
+        alerts = poll_spend_anomalies(
+            context, state.registry.snapshots(), listing, unmanaged=unmanaged
+        )
+        if not is_resync:  # Only a resync lists the workspaces that no target uses.
+            alerts += (
+                old for old in state.anomaly_alerts if old.key and old.key.hash not in listing.keys
+            )
+        state.anomaly_alerts = tuple(alerts)
+        state.spend_anomalies = {alert.name: alert.text for alert in alerts if alert.key is None}
 
     def _publish_spending(
         self, context: Context, listing: AccountListing | None, *, is_resync: bool
@@ -297,5 +315,6 @@ class AccountWatcher:
         if resync_report.account is not None:
             # A resync covers all workspaces, so it also drops the subjects of keys that are gone.
             self._state.key_alerts = self._collect_key_alerts(context, resync_report.account)
+            self._poll_anomalies(context, resync_report.account, is_resync=True)
         record_key_ages(context, resync_report.account)
         return resync_report

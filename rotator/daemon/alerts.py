@@ -34,7 +34,6 @@ HEALTH_SUBJECT = f"{GLOBAL_SUBJECT_PREFIX}health"
 def collect_target_alerts(
     reports: Mapping[str, ReconcileReport],
     management_key_error: str | None,
-    spend_anomalies: Mapping[str, str],
 ) -> Iterator[tuple[str, AlertSet]]:
     """Yield each target's name and current alerts, based on its last reconcile report.
 
@@ -44,7 +43,6 @@ def collect_target_alerts(
 
     Args:
         management_key_error: why OpenRouter rejects the management key, or None.
-        spend_anomalies: a description of unusually high spending, by target name.
     """
     for name, report in reports.items():
         status = report.status
@@ -87,8 +85,6 @@ def collect_target_alerts(
         if snapshot is not None:
             alerts |= build_byok_alerts(snapshot) | build_lost_limit_alerts(snapshot)
             alerts |= build_unused_key_alerts(snapshot)
-        if name in spend_anomalies:
-            alerts["runaway"] = spend_anomalies[name]
         yield name, AlertSet(report.finished_at, alerts)
 
 

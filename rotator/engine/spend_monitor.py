@@ -1,17 +1,14 @@
-"""Monitors how long the account's credits will last, and which targets spend unusually much."""
+"""Monitors how long the account's credits will last, and the limits of unmanaged and exempt keys."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import timedelta
-from math import inf
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, get_limit_period_start
+from rotator.core.keys.model import IssuedKey
 from rotator.core.model.alerts import AlertSet
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.spending.anomalies import find_spend_anomalies, needs_last_month
 from rotator.core.spending.credit import CreditBalance, CreditReading, compute_daily_spend
 from rotator.core.spending.key_alerts import (
     EXEMPT_SUBJECT_PREFIX,
@@ -19,14 +16,12 @@ from rotator.core.spending.key_alerts import (
     build_exempt_key_alerts,
     build_unmanaged_key_alerts,
 )
-from rotator.core.spending.usage import format_period_name
-from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.known_files import read_optional_record
-from rotator.engine.storage.audit import append_audit_event, audit_attention
+from rotator.engine.storage.audit import append_audit_event
 from rotator.engine.storage.credit_readings import record_credit_reading
-from rotator.engine.storage.usage_reports import load_usage, read_period_usage
+from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.ports import Clock, KeyIssuer
 
@@ -75,75 +70,6 @@ def poll_credit(context: Context) -> CreditBalance | None:
     return credit
 
 
-def find_current_spend_anomalies(context: Context) -> dict[str, str]:
-    """Return a message for each target that spends far more than usual, with no limit to stop it.
-
-    The result is empty if no usage was recorded today.
-
-    A configured target counts if it has no configured limit, or if the spending is through BYOK and
-    its limit does not count BYOK.
-
-    Raises:
-        ServiceError: a request to Vault or OpenRouter failed.
-    """
-    usage, last_month = load_usage(context), None
-    if usage is None or usage.observed_at < get_limit_period_start("daily", context.clock.now()):
-        return {}
-    if needs_last_month(usage.observed_at):
-        name = format_period_name(
-            "monthly", get_limit_period_start("monthly", usage.observed_at) - timedelta(days=1)
-        )
-        last_month = read_period_usage(context.ledgers, name)
-    total_anomalies = find_spend_anomalies(usage, last_month)
-    byok_anomalies = find_spend_anomalies(usage, last_month, only_byok=True)
-    index = context.fleet.index
-    # After a rename by 0.7.0, the served key counts for the former name until the next rotation.
-    former_names = {
-        name: owner for name, owner in usage.attributed_to.items() if not index.find_target(owner)
-    }
-    messages: dict[str, str] = {}
-    anomalous = {*total_anomalies, *byok_anomalies}
-    for target in index.find_targets({*anomalous, *former_names}):
-        name = target.name if target.name in anomalous else former_names[target.name]
-        has_limit = target.key.limit not in (None, inf)
-        if not has_limit and name in total_anomalies:
-            messages[target.name] = (
-                f"{total_anomalies[name]}. It has no `limit` in the configuration: "
-                "set one, or stop the application"
-            )
-        elif has_limit and name in byok_anomalies and not _limit_counts_byok(context, target):
-            messages[target.name] = (
-                f"{byok_anomalies[name]}, through BYOK. Its limit does not count BYOK: set "
-                "`include_byok_in_limit = true`, or stop the application"
-            )
-    return messages
-
-
-def _limit_counts_byok(context: Context, target: Target) -> bool:
-    """Return the configured `include_byok_in_limit`, or else that of the served key.
-
-    The served key is looked up at OpenRouter. The result is False if it is unknown or deleted.
-    """
-    if target.key.include_byok_in_limit is not None:
-        return target.key.include_byok_in_limit
-    served_hash = context.fleet.index.served_key(target.name)
-    key = context.issuer.get(served_hash) if served_hash is not None else None
-    return key is not None and key.include_byok_in_limit
-
-
-def poll_spend_anomalies(context: Context) -> dict[str, str]:
-    """Return the current spending anomalies by target, and log and audit those that are new."""
-    anomalies = find_current_spend_anomalies(context)
-    for name, _ in context.fleet.findings.record(
-        "*", frozenset((target_name, None) for target_name in anomalies)
-    ):
-        log.warning("target %s: %s", name, anomalies[name])
-        # The error is already logged, and no change depends on this event.
-        with suppress(AuditUnavailableError):
-            audit_attention(context, name, anomalies[name])
-    return anomalies
-
-
 def collect_key_alerts(
     context: Context,
     snapshots: Iterable[Snapshot],
@@ -170,7 +96,7 @@ def collect_key_alerts(
     for key in account.keys.values() if unmanaged else ():
         subject = f"{UNMANAGED_SUBJECT_PREFIX}{key.workspace_id} {key.hash[0]}"
         texts = alerts.setdefault(subject, {})
-        if (found := build_unmanaged_key_alerts(key, notify_at, now)) and _is_unmanaged(
+        if (found := build_unmanaged_key_alerts(key, notify_at, now)) and is_unmanaged(
             context, key
         ):
             texts.update(found)
@@ -182,7 +108,7 @@ def collect_key_alerts(
     }
 
 
-def _is_unmanaged(context: Context, key: IssuedKey) -> bool:
+def is_unmanaged(context: Context, key: IssuedKey) -> bool:
     """Return whether a key belongs neither to a target nor to another installation."""
     index, marker = context.fleet.index, parse_marker(key.name)
     if marker is not None and (

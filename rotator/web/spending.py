@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from heapq import nlargest
 
-from rotator.core.formatting import format_money, format_target_count, pluralize
+from rotator.core.formatting import format_money, format_names, format_target_count, pluralize
 from rotator.core.reasons import Severity
 from rotator.core.spending.account import AccountSpending, Spender
 from rotator.core.spending.activity import ActivityReport, format_cents
@@ -70,12 +70,14 @@ class SpendingPanel:
 
     Attributes:
         checked_at: the time of the oldest source of the figures, or None without figures.
+        unusual: the names of the spenders with an anomaly, or "".
     """
 
     figures: list[SpendingFigure]
     top: list[SpenderRow]
     text: str
     checked_at: datetime | None
+    unusual: str
 
 
 def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
@@ -99,14 +101,28 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
         return None
     earlier_days = account.observed_at.day - 1 if account is not None else 0
     rows = [_build_spender_row(spender, earlier_days) for spender in _select_largest(spenders)]
-    return SpendingPanel(figures, rows, _summarize(spenders), checked_at)
+    unusual = format_names([name for name, _ in list_anomalies(state)])
+    return SpendingPanel(figures, rows, _summarize(spenders), checked_at, unusual)
+
+
+def list_anomalies(state: DaemonState) -> list[tuple[str, str]]:
+    """Return the name and the summary of each anomaly that the page may show, the newest first."""
+    return [
+        (f"“{_format_key_name(alert.key.name)}”" if alert.key else alert.name, alert.summary)
+        for alert in sorted(state.anomaly_alerts, key=lambda alert: alert.since, reverse=True)
+        if alert.key is None or state.account_spending is not None
+    ]
 
 
 def format_spender_name(spender: Spender) -> str:
     """Return a name to display. A key's name is free text, which may even be a pasted key."""
     if spender.key_hash is None:
         return spender.name
-    name = sanitize_message(spender.name) or "(no name)"
+    return _format_key_name(spender.name)
+
+
+def _format_key_name(text: str) -> str:
+    name = sanitize_message(text) or "(no name)"
     return name if len(name) <= _MAX_NAME_CHARS else f"{name[:_MAX_NAME_CHARS]}…"
 
 
@@ -199,7 +215,7 @@ def _format_count(spenders: Sequence[Spender]) -> str:
 
 
 def _is_rising(spender: Spender, earlier_days: int) -> bool:
-    """Detect a runaway even after some days, when the anomaly alert takes its rate as usual."""
+    """Detect a runaway that has no alert, because it began before rotator's first listing."""
     today = _get_spent_today(spender)
     if not earlier_days or today < _MIN_RISE_USD:
         return False

@@ -45,6 +45,7 @@ from rotator.services.account.spend import (
 
 _MAX_MISSING_WARNINGS = 3
 _MAX_KEYS_ON_TERMINAL = 40
+_LISTED_ONLY = "This covers only listed keys. For the whole account, run `rotator spend --by day`."
 _MONTH_PATTERN = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
 
 
@@ -219,7 +220,7 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
         at_least: true if the amount is a lower bound, because a key was deleted outside rotator
             before its final usage was recorded
         counted_for: for a shared key, or the key of a removed target, the target to which the spending is attributed
-        other_keys: what the account's other keys spent
+        other_keys: what the account's other listed keys spent
         unmanaged_keys: each key that no target manages, with OpenRouter's figures for that key. Do
             not add them to the other amounts, which include them. Null without
             `openrouter.warn_unmanaged_keys`, with a name, by customer or group, and for a past period
@@ -310,6 +311,7 @@ def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool
     other_total = format_money(report.other_keys.credits)
     if report.unmanaged_keys and not rows:
         echo(f"{report.period}: all unmanaged keys spent {other_total} so far.")
+        echo(_LISTED_ONLY)
         return
     echo(f"{report.period}: {pluralize(len(rows), by)} spent {total}{so_far}.")
     if include_other_keys and report.other_keys.credits:
@@ -317,6 +319,7 @@ def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool
         needs_hint = report.end is None and not report.unmanaged_keys
         hint = " `rotator keys` lists them." if needs_hint else ""
         echo(f"Other keys of the account spent {other_total}.{hint}")
+        echo(_LISTED_ONLY)
     names_by_key_owner: dict[str, list[str]] = {}
     for row in sorted(rows, key=lambda row: row.name):
         if row.key_owner is not None:

@@ -10,10 +10,9 @@ from datetime import datetime
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.spending.activity import ActivityReport
-from rotator.core.spending.anomalies import describe_key_anomaly
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.core.spending.unmanaged import UnmanagedKey, find_unmanaged_keys
-from rotator.core.spending.usage import SpendAmount, UsageSnapshot, is_near_daily_reset
+from rotator.core.spending.usage import SpendAmount, UsageSnapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +130,4 @@ def _describe_problem(key: IssuedKey, now: datetime) -> str:
         return ""
     if key.limit and key.is_limit_exhausted:  # A limit of 0 is deliberate.
         return "has reached its limit, so its paid requests are rejected"
-    if key.limit is None and not is_near_daily_reset(now):
-        return describe_key_anomaly(key, now)
     return ""

@@ -1,9 +1,10 @@
-"""Spending alerts for keys that no configured limit covers: unmanaged keys and exempt keys."""
+"""Spending alerts from a key listing: anomalies, and the limits of unmanaged and exempt keys."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from datetime import datetime
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import date, datetime
 
 from rotator.core.formatting import format_exact_money, format_limit, format_money, quote_untrusted
 from rotator.core.keys.model import (
@@ -14,8 +15,8 @@ from rotator.core.keys.model import (
     get_limit_period_start,
 )
 from rotator.core.ledger.model import ServedKey
+from rotator.core.model.alerts import AlertSet
 from rotator.core.spending.adopted_keys import is_exemption_temporary
-from rotator.core.spending.anomalies import describe_key_anomaly
 from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS
 from rotator.core.spending.limits import count_against_limit, resolve_limit
 from rotator.core.spending.thresholds import find_crossed_threshold, select_notified_threshold
@@ -32,45 +33,54 @@ EXEMPT_SUBJECT_PREFIX = "*exempt "
 """Followed by a target's name."""
 
 
+@dataclass(frozen=True, slots=True)
+class AnomalyAlert:
+    """Unusual spending by the target `name`, or else by an unmanaged `key`."""
+
+    name: str
+    key: IssuedKey | None
+    since: date
+    summary: str
+    advice: str = ""
+
+    @property
+    def text(self) -> str:
+        return self.summary + self.advice
+
+
+def build_anomaly_alerts(anomalies: Iterable[AnomalyAlert], now: datetime) -> dict[str, AlertSet]:
+    """Return a subject for each anomaly.
+
+    Each alert is named after its first day and is never resolved, so that a process which does not
+    see the anomaly cannot cause a second notification.
+    """
+    alerts = {}
+    for anomaly in anomalies:
+        key = anomaly.key
+        text = f"{_name_key(key)} {anomaly.text}" if key else f"{anomaly.name}: {anomaly.text}"
+        subject = f"{UNMANAGED_SUBJECT_PREFIX if key else '*'}anomaly {anomaly.name}"
+        priorities = {text: (key.credits + key.byok).monthly or 0.0} if key else {}
+        alerts[subject] = AlertSet(now, {str(anomaly.since): text}, priorities=priorities)
+    return alerts
+
+
 def build_unmanaged_key_alerts(
     key: IssuedKey, notify_at: Iterable[int], now: datetime
 ) -> dict[str, str]:
-    """Return a working key's alerts about its limit and about unusual spending, by stable name."""
-    if not key.usage or find_invalid_reason(key, now) is not None:
+    """Return a working key's alert about its limit, by stable name. A limit of 0 is deliberate."""
+    if not key.usage or not key.limit or find_invalid_reason(key, now) is not None:
         return {}
-    short_hash = key.hash[:12]
-    return {
-        f"{short_hash} {name}": f"Unmanaged key {short_hash} {_quote_name(key)} {text}"
-        for name, text in _check_unmanaged_key(key, notify_at, now)
-    }
-
-
-def _check_unmanaged_key(
-    key: IssuedKey, notify_at: Iterable[int], now: datetime
-) -> Iterator[tuple[str, str]]:
-    """Yield the name and description of each condition. A limit of 0 is deliberate, and has none."""
-    if key.limit and not _is_near_reset(key.limit_reset, now):
-        limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
-        spent = count_against_limit(limit, key) or 0.0
-        is_exhausted = key.limit_remaining == 0 or spent >= key.limit
-        crossed = find_crossed_threshold(spent, key.limit, is_exhausted=is_exhausted)
-        if share := select_notified_threshold(crossed, notify_at):
-            amounts = f"{format_money(spent)} of {format_limit(key.limit, key.limit_reset)}"
-            effect = ". Its requests are rejected" if is_exhausted else ""
-            yield (
-                f"limit {share} of {_name_limit_period(limit, now)}",
-                f"has spent {share}% of its limit: {amounts}{effect}",
-            )
-    if _is_near_reset("daily", now):
-        return
-    if key.limit is None:
-        if anomaly := describe_key_anomaly(key, now):
-            command = f"rotator keys limit {key.hash[:12]} AMOUNT --reset monthly"
-            yield "runaway", f"{anomaly}. It has no limit: set one with `{command}`"
-    elif not key.include_byok_in_limit and (
-        anomaly := describe_key_anomaly(key, now, only_byok=True)
-    ):
-        yield "runaway", f"{anomaly}, through BYOK. Its limit does not count BYOK"
+    limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+    spent = count_against_limit(limit, key) or 0.0
+    is_exhausted = key.limit_remaining == 0 or spent >= key.limit
+    crossed = find_crossed_threshold(spent, key.limit, is_exhausted=is_exhausted)
+    share = select_notified_threshold(crossed, notify_at)
+    if not share or _is_near_reset(key.limit_reset, now):
+        return {}
+    amounts = f"{format_money(spent)} of {format_limit(key.limit, key.limit_reset)}"
+    effect = ". Its requests are rejected" if is_exhausted else ""
+    name = f"{key.hash[:12]} limit {share} of {_name_limit_period(limit, now)}"
+    return {name: f"{_name_key(key)} has spent {share}% of its limit: {amounts}{effect}"}
 
 
 def build_exempt_key_alerts(
@@ -117,6 +127,6 @@ def _name_limit_period(limit: KeyLimit, now: datetime) -> str:
     return f"{limit.amount:g}{since}"
 
 
-def _quote_name(key: IssuedKey) -> str:
-    """Quote a key's name, with a zero-width space that breaks up markup such as ``<!channel>``."""
-    return quote_untrusted(key.name).replace("<", "<\u200b")
+def _name_key(key: IssuedKey) -> str:
+    """Name a key, with a zero-width space that breaks up markup such as ``<!channel>``."""
+    return f"Unmanaged key {key.hash[:12]} {quote_untrusted(key.name)}".replace("<", "<\u200b")

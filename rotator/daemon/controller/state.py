@@ -14,6 +14,7 @@ from rotator.core.model.health import Attempt
 from rotator.core.spending.account import AccountSpending
 from rotator.core.spending.activity import ActivityReport
 from rotator.core.spending.credit import CreditBalance
+from rotator.core.spending.key_alerts import AnomalyAlert
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.daemon.controller.watchdog import ActivityTracker, ThreadActivity
@@ -80,7 +81,8 @@ class DaemonState:
             (listing and resync jobs).
         activity: the account's last known spending by day and model, or None (activity job).
         activity_error: why the last request for the activity failed, or None (activity job).
-        spend_anomalies: a description of unusually high spending, by target name (liveness job).
+        anomaly_alerts: the targets and keys that spend unusually much (listing and resync jobs).
+        spend_anomalies: the texts of the targets among them, by name, as earlier releases had them.
         key_alerts: the alerts about unmanaged and exempt keys, by subject (listing and resync jobs;
             a lost update is repeated by the next listing).
         customer_lists: the customer lists behind the targets (`Daemon._apply_target_set`).
@@ -120,6 +122,7 @@ class DaemonState:
     account_spending: AccountSpending | None = field(default=None, kw_only=True)
     activity: ActivityReport | None = field(default=None, kw_only=True)
     activity_error: str | None = field(default=None, kw_only=True)
+    anomaly_alerts: tuple[AnomalyAlert, ...] = field(default=(), kw_only=True)
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     key_alerts: Mapping[str, AlertSet] = field(default_factory=dict)
     customer_lists: tuple[CustomerList, ...] = ()

@@ -13,6 +13,7 @@ from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicySummary, find_policy_types_in_use
 from rotator.core.model.actions import Plan
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.spending.anomalies import SpendHistory
 from rotator.core.spending.credit import CreditReading
 from rotator.core.spending.usage import UsageSnapshot
 from rotator.errors import RejectedError, UnauthorizedError
@@ -298,10 +299,12 @@ class UsageCache:
 
     Attributes:
         credit_readings: the account's last known readings. Writers replace the whole value.
+        histories: the same for the daily spending of targets and unmanaged keys.
     """
 
     def __init__(self) -> None:
         self.credit_readings: Sequence[CreditReading] = ()
+        self.histories: Mapping[str, SpendHistory] = {}
         self._lock = threading.Lock()
         self._latest: UsageSnapshot | None = None
         self._by_workspace: dict[str | None, UsageSnapshot] = {}

@@ -28,6 +28,7 @@ STORED_DOCUMENTS = (
     "spend/$period",
     "spend/changed",
     "spend/credit",
+    "spend/days",
     "spend/delivery-$target",
     "spend/health",
     "spend/incidents",

@@ -10,13 +10,15 @@ from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import Action, summarize_actions
 from rotator.core.model.health import Attempt, assess_health
 from rotator.core.planner.status import TargetStatus
+from rotator.core.spending.key_alerts import build_anomaly_alerts
 from rotator.daemon.expiry_alerts import collect_expiry_alerts
 from rotator.daemon.notifications import notify_operator_action_required, notify_run_result
 from rotator.daemon.once import run_once
+from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
-from rotator.engine.spend_monitor import collect_key_alerts, poll_credit, poll_spend_anomalies
+from rotator.engine.spend_monitor import collect_key_alerts, poll_credit
 from rotator.engine.storage.catalog import refresh_stored_documents
 from rotator.engine.storage.liveness import write_liveness
 from rotator.errors import (
@@ -159,11 +161,13 @@ def _reconcile_and_notify(
     run = run_once(context, targets, config.daemon.workers, forced_by)
     # These polls only feed alerts, so a failure must not hide the result of the run.
     credit = None
-    anomalies = dict[str, str]()
     with suppress(ServiceError):
         credit = poll_credit(context)
-    with suppress(ServiceError):
-        anomalies = poll_spend_anomalies(context)
+    snapshots = [report.snapshot for report in run.reports.values() if report.snapshot]
+    unmanaged = config.openrouter.warn_unmanaged_keys
+    anomalies = []
+    if run.account is not None:
+        anomalies = poll_spend_anomalies(context, snapshots, run.account, unmanaged=unmanaged)
     liveness = write_liveness(
         context, rules_digest=config.rules, is_daemon=False, is_unattended=not caller.has_terminal
     )
@@ -174,8 +178,6 @@ def _reconcile_and_notify(
     if runtime.notifier is not None:
         key_alerts = None
         if run.account is not None:
-            snapshots = (report.snapshot for report in run.reports.values() if report.snapshot)
-            unmanaged = config.openrouter.warn_unmanaged_keys
             key_alerts = collect_key_alerts(
                 context,
                 snapshots,
@@ -183,6 +185,7 @@ def _reconcile_and_notify(
                 unmanaged=unmanaged,
                 notify_at=config.openrouter.notify_at,
             )
+            key_alerts |= build_anomaly_alerts(anomalies, run.account.started_at)
             key_expires_at = None
             with suppress(ServiceError):
                 key_expires_at = context.issuer.whoami_management().expires_at
@@ -193,7 +196,7 @@ def _reconcile_and_notify(
             run.reports | run.others,
             roster_warnings,
             credit,
-            anomalies,
+            runaways={},
             store_title=config.backend.kind.title,
             key_alerts=key_alerts,
             evidence=evidence,

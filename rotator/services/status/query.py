@@ -11,17 +11,17 @@ from rotator.core.model.actions import UpdateLedger
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import Target
+from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
 from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.engine.observation.peer_ledgers import select_possible_peers
 from rotator.engine.observation.unconfigured_targets import find_unconfigured_targets_past_deadline
-from rotator.engine.spend_monitor import find_current_spend_anomalies, read_credit
+from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.alert_record import find_undelivered_alert
 from rotator.engine.storage.incidents import read_incidents
 from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.engine.storage.write_quota import check_write_quota
-from rotator.engine.usage import update_usage
 from rotator.errors import ServiceError
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.selection import (
@@ -139,8 +139,10 @@ def _add_account_warnings(context: Context, status: StatusReport) -> StatusRepor
         status = replace(status, attachment_error=str(problem))
     with suppress(ServiceError):
         if status.listing is not None and load_usage(context) is not None:
-            update_usage(context, (), status.listing)
-            status = replace(status, spend_anomalies=find_current_spend_anomalies(context))
+            alerts = poll_spend_anomalies(
+                context, (), status.listing, unmanaged=False, may_write=False
+            )
+            status = replace(status, spend_anomalies={alert.name: alert.text for alert in alerts})
     return status
 
 

@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from math import inf
 
 import pytest
 
 from rotator.core.keys.model import SpendCounters, get_limit_period_start
 from rotator.core.ledger.model import SpendingReading
-from rotator.core.planner.plan import plan_target
-from rotator.core.spending.anomalies import find_spend_anomalies
 from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot, format_period_name
 from rotator.core.target import KeySettings
-from rotator.daemon.alerts import collect_target_alerts
-from rotator.engine.reconcile import ReconcileReport
-from rotator.engine.spend_monitor import poll_credit, poll_spend_anomalies
+from rotator.engine.anomaly_monitor import poll_spend_anomalies
+from rotator.engine.observation.key_listing import list_account_keys
+from rotator.engine.spend_monitor import poll_credit
 from rotator.events import AccountCredit, TargetAttention
 from rotator.web.summary import collect_notices
 from tests.integration.daemon.harness import running
 from tests.support.stand import Stand, eventually
-from tests.unit.core.builders import NOW, snapshot
 from tests.unit.engine.harness import EngineHarness, target
 
-MONDAY = datetime(2026, 12, 7, tzinfo=UTC)
 NO_SPENDING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 
 
@@ -38,49 +34,24 @@ def usage_snapshot(at: datetime, weekly: float) -> UsageSnapshot:
     )
 
 
-@pytest.mark.parametrize(
-    ("day", "today", "week", "month", "last_month", "runs_away"),
-    [
-        (15, 300.0, 304.0, 356.0, None, True),
-        (15, 300.0, 304.0, 1700.0, None, False),
-        (15, 19.0, 19.0, 19.0, None, False),
-        (1, 300.0, 304.0, 300.0, 120.0, True),
-        (1, 300.0, 304.0, 300.0, 3000.0, False),
-        (2, 300.0, 308.0, 304.0, None, True),  # in rotator's first month
-        (22, 25.0, 50.0, 50.0, None, False),  # a target that was added yesterday
-    ],
-)
-def test_a_spend_anomaly_is_distinguished_from_high_regular_spending(
-    day: int, today: float, week: float, month: float, last_month: float | None, runs_away: bool
-) -> None:
-    at, spent = datetime(2026, 12, day, 4, tzinfo=UTC), SpendCounters(5000.0, today, week, month)
-    before = last_month and PeriodUsage(at, at, {"billing": SpendAmount(last_month)})
-    anomalies = {"billing": "has spent $300 today, compared with a usual $4 a day"}
-    for bought, own_provider in ((spent, NO_SPENDING), (NO_SPENDING, spent)):
-        usage = UsageSnapshot(at, {"billing": SpendingReading(at, bought, own_provider)})
-        assert find_spend_anomalies(usage, before or None) == (anomalies if runs_away else {})
+def poll_after_spending(harness, byok=0.0):
+    """Return the texts of the anomalies after the only target has spent its first $80."""
+    harness.clock.advance(timedelta(days=10))
+    listing = list_account_keys(harness.context, frozenset())
+    at = listing.started_at
+    spent = SpendingReading(at, SpendCounters(*[80.0] * 4), SpendCounters(*[byok] * 4))
+    harness.context.fleet.usage.store(UsageSnapshot(at, {harness.targets[0].name: spent}))
+    polls = [poll_spend_anomalies(harness.context, (), listing, unmanaged=False) for _ in range(2)]
+    return [alert.text for alert in polls[-1]]
 
 
-def test_a_spend_anomaly_is_reported_only_for_a_target_without_a_limit() -> None:
-    for limit, expected_alerts in ((None, {"runaway"}), (inf, {"runaway"}), (90.0, set[str]())):
-        harness, observed = (
-            EngineHarness((target("billing", key=KeySettings(limit=limit)),)),
-            snapshot(),
-        )
-        harness.clock.advance(timedelta(days=10))
-        at = harness.clock.now()
-        spent = SpendingReading(at, SpendCounters(80.0, 80.0, 80.0, 80.0), NO_SPENDING)
-        harness.context.fleet.usage.store(UsageSnapshot(at, {"billing": spent}))
-        wild = [poll_spend_anomalies(harness.context) for _ in range(2)][-1]
-        reports = {
-            "billing": ReconcileReport(observed.target, NOW, plan_target(observed), observed)
-        }
-        assert [
-            {*alert_set.alerts} for _, alert_set in collect_target_alerts(reports, None, wild)
-        ] == [expected_alerts]
-        events = harness.trail.events(TargetAttention.name)
-        details = [event.detail for event in events if isinstance(event, TargetAttention)]
-        assert details == [*wild.values()], "`history` has it, once"
+@pytest.mark.parametrize("name", ["app", "shop/acme"])
+@pytest.mark.parametrize("limit", [None, inf, 90.0])
+def test_a_spend_anomaly_is_reported_except_for_a_customer_with_a_limit(name, limit) -> None:
+    harness = EngineHarness((target(name, key=KeySettings(limit=limit)),))
+    texts = poll_after_spending(harness)
+    assert len(texts) == (0 if (name, limit) == ("shop/acme", 90.0) else 1)
+    assert [event.detail for event in harness.trail.events(TargetAttention.name)] == texts
 
 
 @pytest.mark.parametrize(
@@ -99,14 +70,8 @@ def test_byok_spending_that_a_limit_excludes_can_be_a_spend_anomaly(
     harness = EngineHarness((target(key=KeySettings(limit=90.0, include_byok_in_limit=on_key)),))
     harness.run()
     harness.targets = (target(key=KeySettings(limit=90.0, include_byok_in_limit=configured)),)
-    at = harness.clock.now() + timedelta(days=10)
-    spent = SpendingReading(
-        at, SpendCounters(80.0, 80.0, 80.0, 80.0), SpendCounters(byok, byok, byok, byok)
-    )
-    harness.context.fleet.usage.store(UsageSnapshot(at, {"app": spent}))
-    anomalies = poll_spend_anomalies(harness.context)
-    assert [*anomalies] == (["app"] if is_reported else [])
-    assert all("`include_byok_in_limit = true`" in text for text in anomalies.values())
+    (text,) = poll_after_spending(harness, byok)
+    assert ("`include_byok_in_limit = true`" in text) == is_reported
 
 
 @pytest.mark.usefixtures("fixed_date")

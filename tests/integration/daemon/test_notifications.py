@@ -181,7 +181,7 @@ def test_an_ongoing_alert_is_not_resent_after_a_change_by_another_process(
             context,
             dict(
                 collect_target_alerts(
-                    {"billing": ReconcileReport(target(), NOW, plan(observed), observed)}, None, {}
+                    {"billing": ReconcileReport(target(), NOW, plan(observed), observed)}, None
                 )
             ),
         )
@@ -192,11 +192,11 @@ def test_an_ongoing_alert_is_not_resent_after_a_change_by_another_process(
 def test_a_rejected_management_key_suppresses_per_target_failure_alerts() -> None:
     failure = replace(FAILURE, reason=Reason.UNAUTHORISED, since=NOW - DAY)
     reports = {"billing": ReconcileReport(target(), NOW, None, None, failure=failure)}
+    assert [dict(alert_set.alerts) for _, alert_set in collect_target_alerts(reports, "401")] == [
+        {}
+    ]
     assert [
-        dict(alert_set.alerts) for _, alert_set in collect_target_alerts(reports, "401", {})
-    ] == [{}]
-    assert [
-        "failing" in alert_set.alerts for _, alert_set in collect_target_alerts(reports, None, {})
+        "failing" in alert_set.alerts for _, alert_set in collect_target_alerts(reports, None)
     ] == [True]
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import contextmanager
 from datetime import timedelta
 
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter.records import key_hash
 from tests.integration.daemon.harness import ShiftedClock, running, wait_until_resynced, web_views
 from tests.integration.daemon.http_server import table
 from tests.support.stand import PATIENT, eventually
@@ -103,3 +105,40 @@ def test_a_hanging_request_delays_no_rotation(stand):
         eventually(lambda: stand.served() != first, "the key is rotated")
         assert (daemon.state.activity, daemon.state.activity_error) == (None, None)
         stand.sandbox.faults.clear()
+
+
+def monitor_only(stand, http):
+    stand.write((), more=http, **PATIENT)
+    setting = "[openrouter]\nwarn_unmanaged_keys = true\n"
+    stand.path.write_text(stand.path.read_text().replace("[openrouter]\n", setting))
+    return running(stand, ShiftedClock())
+
+
+@pytest.mark.parametrize("is_shown", [True, False])
+def test_a_surge_in_another_workspace_is_named_beside_the_chart_with_its_age(stand, is_shown):
+    (key,) = (hash_ for hash_, key in stand.issued().items() if key["name"] == "skunkworks")
+    stand.sandbox.account.spend(key, 300)
+    with monitor_only(stand, table(more=f"show_account = {str(is_shown).lower()}")) as daemon:
+        wait_until_resynced(daemon)
+        read_page(daemon)
+        page = list_keys_after(daemon, minutes=50)
+    texts = ("skunkworks", r"has spent \$300 today", "spending by <b>“skunkworks”", r"checked 5\dm")
+    assert [bool(re.search(text, page)) for text in texts] == [is_shown] * 4
+
+
+def test_without_targets_the_spending_of_a_deleted_key_is_saved_immediately(stand):
+    key = key_hash(stand.make_key())
+    with monitor_only(stand, table()) as daemon:
+        wait_until_resynced(daemon)
+        list_keys_after(daemon, seconds=10)
+        stand.sandbox.account.spend(key, 9)
+        list_keys_after(daemon, seconds=10)
+        stand.sandbox.account.set_deleted(key)
+        list_keys_after(daemon, seconds=10)
+        assert stand.document("spend")["other_keys"]["spent"] == 16.25
+
+
+def test_the_figures_of_one_workspace_are_not_called_the_account(stand):
+    stand.sandbox.account.only_workspace = stand.sandbox.account.default_workspace
+    with resynced(stand, table()) as daemon:
+        assert "only a part of the account" in read_page(daemon)

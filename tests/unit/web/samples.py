@@ -94,7 +94,7 @@ class Sample:
             backend=backend,
             store=None,
             groups=(),
-            openrouter=SimpleNamespace(warn_unmanaged_keys=warn_unmanaged_keys),
+            openrouter=SimpleNamespace(notify_at=(), warn_unmanaged_keys=warn_unmanaged_keys),
         )
         registry, watchdog, rate_limiter = (
             TargetRegistry(targets),

@@ -10,7 +10,12 @@ from rotator.adapters.openrouter.keys import KeyParser
 from rotator.core.spending.account import summarize_account
 from rotator.core.spending.accounting import advance_usage
 from rotator.core.spending.activity import build_activity_report
-from rotator.core.spending.credit import CreditBalance
+from rotator.core.spending.credit import (
+    CreditBalance,
+    CreditReading,
+    backfill_readings,
+    compute_daily_spend,
+)
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.sandbox.openrouter import OpenRouterAccount
 from rotator.sandbox.sample_spending import add_sample_spending
@@ -36,10 +41,14 @@ def spending_state(targets=(), now=NOW):
     served = {target: keys[hashes[name]] for target, name in names}
     usage = advance_usage(None, now, keys, {}, {name: [key.hash] for name, key in served.items()})
     credit = account.credits(bearer)["data"]
+    activity = build_activity_report(parse_activity(respond(account.activity, {})), now)
+    current = CreditReading(now, credit["total_usage"])
+    readings = backfill_readings(current, [day.credits for day in activity.sum_by_day().values()])
+    daily_spend = compute_daily_spend([*readings, current], current, usage)
     return {
         "account_spending": summarize_account(keys.values(), usage, served),
-        "activity": build_activity_report(parse_activity(respond(account.activity, {})), now),
-        "credit": CreditBalance(now, credit["total_credits"] - credit["total_usage"]),
+        "activity": activity,
+        "credit": CreditBalance(now, credit["total_credits"] - current.used, daily_spend),
         "budget_usage": {
             name: BudgetUsage(key.credits.monthly, key.credits.monthly, key.limit, key.limit_reset)
             for name, key in served.items()

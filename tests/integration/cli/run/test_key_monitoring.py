@@ -286,3 +286,31 @@ def test_the_credits_are_forecast_on_the_first_day(stand: Stand, sent, process) 
             )
     else:
         assert (run(stand), ["credits" in text for text in sent]) == (0, [True])
+
+
+@pytest.mark.parametrize("owner", ["target", "unmanaged"])
+def test_a_surge_that_begins_at_noon_is_notified_once_despite_a_limit(
+    stand: Stand, sent, owner
+) -> None:
+    stand.write(more=NOTIFY, policy='every = "365d"')
+    stand.path.write_text(f"{stand.path.read_text()}key = {{ limit = 5000 }}\n")
+    turn_on_warnings(stand)
+    stand.sandbox.account.total_credits = 100_000
+    stand.sandbox.vault.write("rotator/spend/days", {"keys": {"damaged": [1]}})
+    stand.times.shift -= timedelta(days=14)
+    value = stand.make_key("evals")
+    stand.call("keys", "limit", "evals", "5000")
+    if owner == "target":
+        stand.put(value)
+    counts = []
+    for day, amount in enumerate([20] * 14 + [20, 70, 120, 120, 120]):
+        spend(stand, value, amount)
+        if day >= 14:
+            assert run(stand) == 0
+            counts.append(len(sent))
+        stand.times.shift += timedelta(days=1)
+    assert counts == [0, 0, 1, 1, 1]
+    assert "$120 today, compared with a usual $20" in sent[0]
+    if owner == "target":
+        assert "$360 since 16 Jan" in stand.call("status").stdout
+        assert stand.call("history", "billing-api").stdout.count("usual") == 1

@@ -55,7 +55,7 @@ def reports(harness):
 
 
 def notifications(harness):
-    return dict(collect_target_alerts({"app": harness.run()}, None, {}))["app"].alerts
+    return dict(collect_target_alerts({"app": harness.run()}, None))["app"].alerts
 
 
 def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplog):
