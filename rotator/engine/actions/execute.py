@@ -98,7 +98,7 @@ def _allow_early_recovery(attempt: ActionAttempt, action: Action, error: Rotator
     is_outage = isinstance(error, TransientError | OutcomeUnknownError) and error.is_store_error
     may_release = isinstance(error, ActionFailedError) and error.closing_edit is not None
     if is_outage or may_release:
-        attempt.context.fleet.interrupted_claims.record(attempt.snapshot.target.name, claim.op)
+        attempt.context.fleet.interrupted_claims.record(claim.op)
 
 
 def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:  # noqa: C901

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Iterable
 
 from rotator.core.keys.model import KeyLimit
+from rotator.core.ledger.model import Claim
 from rotator.core.secret_size import MAX_SECRET_BYTES, MAX_SECRET_BYTES_ON_CONSUL
 
 _WINDOW_SECONDS = 86400.0
+_MAX_INTERRUPTED_CLAIMS = 20_000
 _MAX_KEYS = 10_000
 
 FindingId = tuple[str, str | None]
@@ -64,19 +67,23 @@ class DeadKeyTracker:
 
 
 class InterruptedClaims:
-    """For each target, the last claim whose action ended because the store was unavailable."""
+    """The `op` of each recent claim whose action ended because the store was unavailable.
+
+    A target can have several, because it is unknown which of their writes has reached the store.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._ops: dict[str, str] = {}
+        self._ops: deque[str] = deque(maxlen=_MAX_INTERRUPTED_CLAIMS)
 
-    def record(self, target: str, op: str) -> None:
+    def record(self, op: str) -> None:
         with self._lock:
-            self._ops[target] = op
+            self._ops.append(op)
 
-    def get(self, target: str) -> str | None:
+    def find(self, claim: Claim | None) -> str | None:
+        """Return the claim's `op` if its action was interrupted, or else None."""
         with self._lock:
-            return self._ops.get(target)
+            return claim.op if claim is not None and claim.op in self._ops else None
 
 
 class LimitHistory:

@@ -61,7 +61,7 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
         or EMPTY_MAPPING,
         canary_keys=intern_value(fleet.index.canary_keys(name)),
         invalid_peer_key_count=fleet.dead_keys.count_excluding(name),
-        interrupted_claim=fleet.interrupted_claims.get(name),
+        interrupted_claim=fleet.interrupted_claims.find(snapshot.claim),
         unknown_workspaces=fleet.dead_keys.unknown_workspaces,
         shared_backoff_until=backoff_until,
         attachments=get_cached_attachments(context, snapshot) or EMPTY_MAPPING,

@@ -9,6 +9,8 @@ import pytest
 
 from rotator.core.reasons import Reason
 from rotator.daemon.controller.target_registry import TargetRegistry
+from rotator.engine.observation.observe import observe
+from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, EngineHarness
 
@@ -69,6 +71,17 @@ def test_only_the_interrupted_process_recovers_its_claim_early():
     harness.faults.choose = nth("vault.write_ledger", 1, Kind.UNSETTLED)
     harness.run()
     assert harness.start_process().run().plan.reason is Reason.CLAIMED
+    assert harness.run().ledger.claim is None
+
+
+def test_a_second_failure_with_an_outdated_observation_does_not_hide_the_first_claim():
+    harness = prepare("rotation")
+    (target,) = harness.targets
+    outdated = observe(harness.context, target)  # as in a resync
+    harness.faults.choose = nth("vault.write_ledger", 1, Kind.UNSETTLED)
+    harness.run()
+    harness.faults.choose = nth("vault.write_ledger", 1, Kind.ERROR)
+    assert reconcile(harness.context, target, observation=outdated).failure
     assert harness.run().ledger.claim is None
 
 
