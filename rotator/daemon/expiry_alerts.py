@@ -51,5 +51,5 @@ def _look_up_credentials(
             in_use_since = record_management_key(context, key_expires_at)
             yield ExpiringCredential("management key", in_use_since, key_expires_at, advice)
     with suppress(ServiceError, ConfigurationError):
-        if (login := runtime.backend.look_up_expiring_login()) is not None:
+        if (login := runtime.backend.look_up_expiring_login(context.clock.now())) is not None:
             yield login

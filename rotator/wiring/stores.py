@@ -84,7 +84,7 @@ class StoreBackend(ABC):
     def list_permission_warnings(self) -> list[str]:
         """Return a warning, with the fix, if other users of this machine can read the store."""
 
-    def look_up_expiring_login(self) -> ExpiringCredential | None:
+    def look_up_expiring_login(self, _now: datetime, /) -> ExpiringCredential | None:
         """Return the credential for the store's login, if there is one that is known to expire."""
         return None
 
@@ -130,7 +130,6 @@ class VaultBackend(StoreBackend):
         from rotator.wiring.vault_login import build_vault_login
 
         self.table = table
-        self._clock = clock
         self.vault = VaultClient(
             VaultSettings(
                 address=table.address,
@@ -175,11 +174,13 @@ class VaultBackend(StoreBackend):
         """Return none, because Vault's policies control access."""
         return []
 
-    def look_up_expiring_login(self) -> ExpiringCredential | None:
+    def look_up_expiring_login(self, now: datetime, /) -> ExpiringCredential | None:
         """Return the configured token or secret ID, unless the policy denies its lookup."""
         auth = self.table.auth
         if auth.method == "token":
-            return self._look_up_expiring_token(f"create a new token, and store it in {auth.token}")
+            return self._look_up_expiring_token(
+                now, f"create a new token, and store it in {auth.token}"
+            )
         if auth.method != "approle" or auth.wrapped:
             return None
         token = self.vault.token()
@@ -192,7 +193,7 @@ class VaultBackend(StoreBackend):
         )
 
     def _look_up_expiring_token(
-        self, advice: str, *, may_renew: bool = True
+        self, now: datetime, advice: str, *, may_renew: bool = True
     ) -> ExpiringCredential | None:
         """Return the configured token if it has a long lifetime."""
         token = self.vault.token()
@@ -202,11 +203,11 @@ class VaultBackend(StoreBackend):
         credential = ExpiringCredential(
             "Vault token", token.expires_at - lifetime, token.expires_at, advice
         )
-        if may_renew and token.renewable and credential.needs_notification(self._clock.now()):
+        if may_renew and token.renewable and credential.needs_notification(now):
             # Vault calls a token renewable even at its maximum TTL, so only an attempt can tell.
             with suppress(RejectedError):
                 self.vault.renew_token(lifetime)
-            return self._look_up_expiring_token(advice, may_renew=False)
+            return self._look_up_expiring_token(now, advice, may_renew=False)
         return credential
 
     def maintain(self) -> None:

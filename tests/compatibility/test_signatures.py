@@ -68,7 +68,7 @@ KNOWN_BREAKS = {
     "These belonged to mechanisms that were replaced by 0.5.0, such as the leader's lease.": {
         "0.1.0": """
             adapters.audit.FileAuditTrail.reopen adapters.audit.StreamAuditTrail.close
-            adapters.audit.StreamAuditTrail.reopen adapters.vault.TokenFacts.renewable
+            adapters.audit.StreamAuditTrail.reopen
             adapters.vault.VaultSettings.base_url config.DaemonConfig config.DaemonConfig.lease
             daemon.Daemon.add_duty daemon.Daemon.broken daemon.Daemon.config daemon.Daemon.hear
             daemon.Daemon.heartbeat_age daemon.Daemon.holder daemon.Daemon.reload_error

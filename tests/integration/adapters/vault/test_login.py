@@ -539,7 +539,8 @@ def test_the_current_token_is_used_until_it_expires_while_logins_fail(
         (send_response(200, {"auth": None}), TransientError),
         (send_response(200, {"auth": {"client_token": 7}}), TransientError),
         (send_response(200, {"auth": {"client_token": ""}}), TransientError),
-        (send_response(307, b"", location="http://elsewhere.invalid/"), RejectedError),
+        (send_response(307, b"", location="http://elsewhere.invalid/"), TransientError),
+        (send_response(302, b"", location="http://elsewhere.invalid/"), RejectedError),
     ],
 )
 def test_a_login_that_fails_says_whether_it_may_succeed_later(
