@@ -16,7 +16,7 @@ TARGET = ConsumerTarget("billing", "secret", "apps/billing", "KEY")
 WAIT_SECONDS = 30.0
 """The timeout of each wait, in seconds."""
 
-SHORT_TIMEOUT_SECONDS = 2.0
+SHORT_TIMEOUT_SECONDS = 5.0
 """A timeout that a stalled request exceeds, but a healthy one on a busy machine does not."""
 
 

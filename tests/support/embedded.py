@@ -23,7 +23,7 @@ class EmbeddedStand(Stand):
         """Return the file from which a target's application reads its key."""
         return self.store / "secret" / "apps" / f"{name}.env"
 
-    def write(self, *args, timeout: str = "2s", **options) -> Path:
+    def write(self, *args, timeout: str = "30s", **options) -> Path:
         text = super().write(*args, timeout=timeout, **options).read_text()
         table = f'[store]\npath = {json.dumps(str(self.store))}\ntimeout = "{timeout}"\n\n'
         self.path.write_text(

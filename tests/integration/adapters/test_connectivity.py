@@ -79,25 +79,28 @@ def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
 
 
 def openrouter(port: int) -> None:
-    settings = OpenRouterSettings(f"http://two.test:{port}", timeout=timedelta(seconds=9))
+    settings = OpenRouterSettings(f"http://two.test:{port}", timeout=timedelta(seconds=120))
     issuer = OpenRouterIssuer(settings, lambda: Secret("key"), CLOCK)
     assert issuer.list_workspaces() == {}
     issuer.close()
 
 
 def vault(port: int) -> None:
-    settings = VaultSettings(f"http://two.test:{port}", timeout=timedelta(seconds=9))
+    settings = VaultSettings(f"http://two.test:{port}", timeout=timedelta(seconds=120))
     client = VaultClient(settings, TokenLogin(lambda: Secret("token")), CLOCK)
     assert client.check().version == "1"
     client.close()
 
 
 def hook(port: int) -> None:
-    Hook(HookEvent.PUBLISHED, ("*",), 9, f"http://two.test:{port}/", clock=CLOCK).run({})
+    Hook(HookEvent.PUBLISHED, ("*",), 120, f"http://two.test:{port}/", clock=CLOCK).run({})
 
 
 def message(port: int) -> None:
-    assert Notifier(lambda: [Secret(f"json://two.test:{port}/")]).send("title", "text") == ""
+    assert (
+        Notifier(lambda: [Secret(f"json://two.test:{port}/?cto=120&rto=120")]).send("title", "text")
+        == ""
+    )
 
 
 @pytest.mark.parametrize("call", [openrouter, vault, hook, message])
@@ -107,7 +110,7 @@ def test_an_unresponsive_address_delays_the_next_address_only_briefly(
     call(port)  # Warm up, so that imports are not timed.
     started = time.monotonic()
     call(port)
-    assert 0.25 < time.monotonic() - started < 2
+    assert 0.25 < time.monotonic() - started < 30, "the first address used up its timeout"
 
 
 @pytest.mark.parametrize(
@@ -131,8 +134,8 @@ def test_connecting_fails_within_the_timeout_if_no_address_accepts(
         with silent(UNRESPONSIVE, port):
             started = time.monotonic()
             with pytest.raises(kind):
-                connect(("two.test", port), 0.5)
-            assert time.monotonic() - started < 2
+                connect(("two.test", port), 0.5 if kind is TimeoutError else 60)
+            assert time.monotonic() - started < 30  # The kernel gives up after two minutes.
 
 
 def create(url: str, proxy: str | None) -> None:

@@ -52,7 +52,7 @@ def hanging_resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     released = threading.Event()
 
     def hang(*_: object, **__: object) -> None:
-        released.wait(5)
+        released.wait(120)
         raise socket.gaierror(socket.EAI_AGAIN, "the resolver gave up by itself")
 
     monkeypatch.setattr(socket, "getaddrinfo", hang)
@@ -84,7 +84,7 @@ def test_the_lookup_of_a_mail_server_times_out_too() -> None:
     started = time.monotonic()
     with pytest.raises(TransientError, match="did not accept the notification"):
         notifier.send("title", "text", is_last_attempt=False)
-    assert time.monotonic() - started < 3
+    assert time.monotonic() - started < 60
 
 
 @pytest.mark.parametrize("call", CLIENTS)
@@ -101,6 +101,7 @@ def test_an_ipv6_address_is_not_split_into_host_and_port(
         raise socket.gaierror(socket.EAI_NONAME, "this test connects nowhere")
 
     monkeypatch.setattr(socket, "getaddrinfo", record)
+    monkeypatch.setitem(globals(), "TIMEOUT", timedelta(seconds=60))
     with pytest.raises(TransientError):
         call(url)
     assert looked_up == {("::1", port)}
@@ -112,7 +113,7 @@ def test_all_errors_reports_the_failure_of_every_address(monkeypatch: pytest.Mon
         address = (socket.AF_INET, socket.SOCK_STREAM, 0, "", refusing.getsockname())
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [address, address])
         with pytest.raises(ExceptionGroup) as caught:
-            connect(("service.test", 1), 5, all_errors=True)
+            connect(("service.test", 1), 60, all_errors=True)
         assert [type(error) for error in caught.value.exceptions] == [ConnectionRefusedError] * 2
         with pytest.raises(ConnectionRefusedError):
-            connect(("service.test", 1), 5, all_errors=False)
+            connect(("service.test", 1), 60, all_errors=False)

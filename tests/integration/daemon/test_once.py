@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import timedelta
 
 import pytest
 
@@ -36,7 +37,6 @@ def test_an_old_key_is_retired_over_several_runs(stand: Stand) -> None:
 
 
 def test_a_claim_of_another_process_is_no_failure(stand: Stand) -> None:
-    stand.write(timeout="1s", claim_timeout="60s")
     fault = stand.sandbox.faults.add(
         Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
     )
@@ -61,7 +61,6 @@ def test_the_run_fails_and_says_so_if_the_key_listing_fails(stand: Stand) -> Non
 
 
 def test_audit_intents_left_open_by_a_crashed_process_are_resolved(stand: Stand) -> None:
-    stand.write(timeout="1s", claim_timeout="4s")
     fault = stand.sandbox.faults.add(
         Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
     )
@@ -70,6 +69,7 @@ def test_audit_intents_left_open_by_a_crashed_process_are_resolved(stand: Stand)
     dying.kill()
     dying.communicate()
     stand.sandbox.faults.clear()
+    stand.times.shift = timedelta(minutes=2)  # The claim has expired.
 
     def settled() -> bool:
         stand.call("run", "--once")

@@ -226,7 +226,7 @@ def test_a_rotation_aborted_by_a_second_signal_is_recovered_at_the_next_start(st
     stand.sandbox.faults.clear()
     assert stand.served() == before
     stand.write(daemon='watch = "200ms"')
-    stand.times.shift = timedelta(seconds=10)  # The claim of the first process has expired.
+    stand.times.shift = timedelta(minutes=2)  # The claim of the first process has expired.
     process = stand.start("run")
 
     def kept() -> list[str]:

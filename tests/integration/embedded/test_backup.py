@@ -39,7 +39,7 @@ def backup(embedded):
     run(embedded, "rotate", "billing-api")
     text = embedded.path.read_text()
     table = f'path = "{embedded.store}"\ntimeout = '
-    embedded.path.write_text(text.replace(f'{table}"2s"', f'{table}"100ms"'))
+    embedded.path.write_text(text.replace(f'{table}"30s"', f'{table}"100ms"'))
     run(embedded, "store", "backup", embedded.folder / "backup.db")
     return embedded.folder / "backup.db"
 

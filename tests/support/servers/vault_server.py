@@ -121,11 +121,11 @@ class VaultServer(Server):
 
     def _connection(self) -> http.client.HTTPConnection:
         if not self._tls:
-            return http.client.HTTPConnection("127.0.0.1", self._port, timeout=2)
+            return http.client.HTTPConnection("127.0.0.1", self._port, timeout=30)
         context = ssl.create_default_context()
         with contextlib.suppress(OSError):  # The certificate may not be written yet.
             context.load_verify_locations(self.ca_cert)
-        return http.client.HTTPSConnection("127.0.0.1", self._port, timeout=2, context=context)
+        return http.client.HTTPSConnection("127.0.0.1", self._port, timeout=30, context=context)
 
     def _is_ready(self) -> bool:
         """Return whether the server is initialized, unsealed and active, with KV mounted."""

@@ -45,7 +45,7 @@ def test_the_settings_are_those_of_the_configuration(stand: Stand) -> None:
     context, services = open_runtime(stand, "run")
     services.close()
     assert context.settings.max_dead == 6
-    assert context.settings.claim_timeout == timedelta(seconds=8)
+    assert context.settings.claim_timeout == timedelta(minutes=2)
     assert context.identity.instance == "test"
 
 

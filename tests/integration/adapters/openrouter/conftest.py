@@ -123,5 +123,5 @@ def issuer(server: RawServer, issuer_for: IssuerFor) -> OpenRouterIssuer:
 
 @pytest.fixture
 def short_timeout_issuer(server: RawServer, issuer_for: IssuerFor) -> OpenRouterIssuer:
-    """An adapter with a timeout of half a second."""
-    return issuer_for(server.url, timeout=timedelta(seconds=0.5))
+    """An adapter with a timeout that a test can wait for."""
+    return issuer_for(server.url, timeout=timedelta(seconds=3))

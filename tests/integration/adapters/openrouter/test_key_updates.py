@@ -237,7 +237,7 @@ def test_a_change_that_times_out_is_followed_by_a_confirming_read(
     server: RawServer, short_timeout_issuer: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     server.will(silence())
-    clock.ticks = [0.0, 1.0, 0.0, 1.0]  # Neither call has time left for a retry.
+    clock.ticks = [0.0, 6.0, 0.0, 6.0]  # Neither call has time left for a retry.
     assert outcome(short_timeout_issuer.delete, HASH) is OutcomeUnknownError
     assert server.wait_for_calls(2) == [DELETE, GET]
 

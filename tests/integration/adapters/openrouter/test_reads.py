@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -386,7 +386,7 @@ def test_a_call_after_close_raises_a_transient_error(
     server: RawServer, issuer_for: IssuerFor
 ) -> None:
     server.will(data())
-    issuer = issuer_for(server.url, timeout=timedelta(seconds=1))
+    issuer = issuer_for(server.url)
     issuer.get(HASH)
     issuer.close()
     with pytest.raises(TransientError):

@@ -53,7 +53,7 @@ def test_a_slowly_sent_response_does_not_outlast_the_timeout_over_tls(
     tls_server: RawServer, issuer_for: IssuerFor, begun: bytes
 ) -> None:
     tls_server.will(drip(begun, b"a: b\r\n"))
-    issuer = issuer_for(tls_server.url, ca_cert=CERTIFICATE, timeout=timedelta(seconds=1))
+    issuer = issuer_for(tls_server.url, ca_cert=CERTIFICATE, timeout=timedelta(seconds=3))
     with pytest.raises(OutcomeUnknownError):
         issuer.create(NEW)
     assert tls_server.wait_for_calls(1) == ["POST /keys"]

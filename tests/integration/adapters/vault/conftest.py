@@ -13,6 +13,7 @@ from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import LoginMethod, TokenLogin
 from rotator.ports import Clock
 from rotator.secret import Secret
+from tests.integration.adapters.vault.failure_replies import NEVER_COMPLETE
 from tests.integration.adapters.vault.raw_vault import RawVault
 from tests.support.servers.vault_server import VaultServer
 
@@ -79,9 +80,11 @@ def vault() -> Iterator[RawVault]:
 
 
 @pytest.fixture
-def store(vault: RawVault, connect: Connect) -> VaultSecretStore:
-    """A secret store on the scripted server, with a timeout of one second."""
-    return VaultSecretStore(connect(vault.address, timeout=1.0))
+def store(vault: RawVault, connect: Connect, request: pytest.FixtureRequest) -> VaultSecretStore:
+    """A secret store on the scripted server. The timeout is short only if the test must reach it."""
+    reply = request.getfixturevalue("reply") if "reply" in request.fixturenames else None
+    timeout = 3.0 if reply in NEVER_COMPLETE.values() else 30.0
+    return VaultSecretStore(connect(vault.address, timeout=timeout))
 
 
 @pytest.fixture

@@ -22,14 +22,18 @@ from tests.support.loopback import Reply, drip, hang_up, head, raw, silence
 MISMATCH = "check-and-set parameter did not match the current version"
 NO_ROUTE = 'no handler for route "secret/data/a". route entry not found.'
 
-NOT_UNDERSTOOD: dict[str, Reply] = {
-    "nothing at all": hang_up(),
-    "a cut answer": truncated(200, {"data": {"version": 3, "created_time": CREATED}}),
-    "not HTTP": raw(b"SSH-2.0-OpenSSH_9.2\r\n"),
+NEVER_COMPLETE: dict[str, Reply] = {
     "silence": silence(),
     "a dripping body": drip(head(200, {"Date": DATE, "Content-Length": "999999"}), b" "),
     "dripping headers": drip(b"HTTP/1.1 200 OK\r\nDate: " + DATE.encode() + b"\r\nX: ", b"x"),
     "a dripping chunk": drip(head(200, {"Transfer-Encoding": "chunked"}) + b"fffff\r\n", b" "),
+}
+
+NOT_UNDERSTOOD: dict[str, Reply] = {
+    "nothing at all": hang_up(),
+    "a cut answer": truncated(200, {"data": {"version": 3, "created_time": CREATED}}),
+    "not HTTP": raw(b"SSH-2.0-OpenSSH_9.2\r\n"),
+    **NEVER_COMPLETE,
     "endless headers": raw(b"HTTP/1.1 200 OK\r\n" + b"X: y\r\n" * 5000),
     "a page with 200": page(200),
     "a page with 403": page(403),

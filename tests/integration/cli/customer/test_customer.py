@@ -318,7 +318,7 @@ def test_the_horizon_shows_days_that_exceed_the_write_quota(stand: Stand) -> Non
     assert "rotations; the quota is 10000 writes a day" in shown
     assert "over the quota" not in shown
     text = stand.path.read_text().replace(
-        'timeout = "2s"', 'timeout = "2s"\nwrites_per_day = 100', 1
+        'timeout = "30s"', 'timeout = "30s"\nwrites_per_day = 100', 1
     )
     stand.path.write_text(text)
     shown = stand.call("plan", "--horizon", "10d").stdout

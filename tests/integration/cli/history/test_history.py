@@ -75,7 +75,7 @@ def test_a_killed_rotation_appears_once_recovery_has_determined_its_outcome(stan
     killed.wait()
     new = f"{old[:12]} -> {stand.served()[:12]}"
     assert not any(new in line for line in history_sentences(stand, "billing-api"))
-    stand.times.shift = timedelta(minutes=1)  # The claim has expired.
+    stand.times.shift = timedelta(minutes=3)  # The claim has expired.
     assert stand.call("run", "--once").exit_code == 0
     assert any(new in line for line in history_sentences(stand, "billing-api"))
 

@@ -233,14 +233,13 @@ def test_rollback_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stan
     """The other process is killed right after it publishes a rollback, which is then promoted."""
     stand.write(policy=BLOCKING)
     old, new = rotated(stand)
-    stand.write(policy=BLOCKING, timeout="1s", claim_timeout="25s")
     fault = stand.sandbox.faults.add(PUBLISHED)
     dying = stand.start("rollback", "billing-api")
     eventually(lambda: stand.sandbox.faults.hits(fault), "the publish has arrived")
     dying.kill()
     dying.communicate()
     stand.sandbox.faults.clear()
-    result = stand.call("rollback", "billing-api", old, "--timeout", "180s")
+    result = stand.call("rollback", "billing-api", old, "--timeout", "10m")
     assert result.exit_code == 0, result.stderr
     assert "waiting: A change to the target is in progress." in result.stderr
     assert re.search(rf"{old[:12]}", result.stdout)

@@ -195,7 +195,7 @@ def test_rotate_fails_at_the_timeout_if_vault_stays_unavailable(stand: Stand) ->
 @pytest.mark.usefixtures("instant_sleep")
 def test_rotate_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand) -> None:
     """The other process is killed while it creates a key. The next run deletes that orphan."""
-    stand.write(policy=BLOCKING, timeout="1s", claim_timeout="4s")
+    stand.write(policy=BLOCKING)
     stand.call("run", "--once")
     old = stand.served()
     fault = stand.sandbox.faults.add(MINTED)
@@ -206,7 +206,7 @@ def test_rotate_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand)
     stand.sandbox.faults.clear()
     eventually(lambda: len(stand.issued()) == 2, "the lost key was made")
     # Run in process: on a busy machine, a subprocess might start only after the claim has expired.
-    result = stand.call("rotate", "billing-api", "--timeout", "60s")
+    result = stand.call("rotate", "billing-api", "--timeout", "10m")
     assert result.exit_code == 0, result.stderr
     assert "waiting: A change to the target is in progress." in result.stderr
     new = stand.served()
@@ -315,7 +315,7 @@ def test_rotate_all_next_to_a_daemon_continues_after_a_target_with_an_unreadable
         stand.sandbox.faults.add(
             Fault(kind=FaultKind.ERROR, api="vault", path="*/rotator/targets/bad", count=None)
         )
-        result = stand.call("rotate", "--all", "--json")
+        result = stand.call("rotate", "--all", "--json", "--timeout", "15s")
         outcomes = {target["name"]: target for target in json.loads(result.stdout)["targets"]}
     assert result.exit_code == 1, result.output
     assert outcomes["bad"]["result"] == "failed"
