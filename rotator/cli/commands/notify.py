@@ -16,13 +16,13 @@ from rotator.config.parsers import strip_quotes
 from rotator.config.secrets import MAX_SECRET_BYTES
 from rotator.core.formatting import pluralize
 from rotator.secret import Secret
-from rotator.services.run.destinations import (
+from rotator.services.notify.destinations import (
     PING_ID,
     DestinationRemoval,
     list_destinations,
     remove_destination,
 )
-from rotator.services.run.notifications import (
+from rotator.services.notify.notifications import (
     add_destination,
     may_daemon_be_running,
     send_test_notification,

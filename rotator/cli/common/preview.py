@@ -11,7 +11,7 @@ from rotator.cli.common.session import InterruptFlag, is_confirmed
 from rotator.cli.output import echo, short_hash
 from rotator.core.formatting import format_limit, quote_untrusted
 from rotator.core.keys.model import IssuedKey
-from rotator.services.add.model import AddRefusedError
+from rotator.services.common.errors import ChangeRefusedError
 
 _LABEL_WIDTH = len("  Rotation  ")
 
@@ -35,6 +35,6 @@ def require_confirmation(interrupt: InterruptFlag, *, yes: bool) -> None:
     if not is_confirmed("Continue?", yes=yes):
         if os.isatty(0):
             raise click.Abort
-        raise AddRefusedError("cannot ask for confirmation without a terminal: add --yes")
+        raise ChangeRefusedError("cannot ask for confirmation without a terminal: add --yes")
     # A signal must not stop the command between changing a key and recording that.
     click.get_current_context().with_resource(interrupt.catch_signals())

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 
-from rotator.config import Config, SecretResolver, SecretSource, editor, parse, toml_edit
+from rotator.config import Config, SecretResolver, SecretSource, editor, toml_edit
 from rotator.config.generator import render_target
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.errors import ConfigurationError
 from rotator.network.urls import format_origin
-from rotator.services.add.model import AddPlan, AddRefusedError, TargetOrigin, TargetPlan
+from rotator.services.add.model import AddPlan, TargetOrigin, TargetPlan
+from rotator.services.common.config_file import parse_edited, refuse_uneditable
 from rotator.services.common.standalone import NetworkOptions
 from rotator.wiring.credentials import resolve_proxy_url
 
@@ -19,30 +19,11 @@ def apply_plan(plan: AddPlan, config: Config, text: str) -> tuple[Config, str]:
     """Return the configuration that a plan leads to, and its text. No file is changed.
 
     Raises:
-        AddRefusedError: the text cannot be edited, or the result would be invalid.
+        ChangeRefusedError: the text cannot be edited, or the result would be invalid.
     """
     with refuse_uneditable(config):
         text = _edit_targets_and_hooks(plan, config, text)
     return parse_edited(config, text), text
-
-
-@contextmanager
-def refuse_uneditable(config: Config) -> Iterator[None]:
-    """Raise `AddRefusedError` if the block cannot edit the configuration's text."""
-    try:
-        yield
-    except toml_edit.TomlEditError as error:
-        raise AddRefusedError(f"{config.source}: {error.summary}") from None
-
-
-def parse_edited(config: Config, text: str) -> Config:
-    """Return the configuration that an edited text gives, or raise `AddRefusedError`."""
-    try:
-        return parse(text.encode(), config.source)
-    except ConfigurationError as error:
-        raise AddRefusedError(
-            f"cannot edit {config.source}, because the result would be invalid: {error.problems[0]}"
-        ) from None
 
 
 def _edit_targets_and_hooks(plan: AddPlan, config: Config, text: str) -> str:

@@ -13,7 +13,8 @@ from rotator.adapters.application_files import GitState
 from rotator.config.parsers import parse_absolute_path
 from rotator.regular_files import UnsuitableFileError
 from rotator.secret import MASK, Secret
-from rotator.services.add.model import AddRefusedError, KeyMatch
+from rotator.services.add.model import KeyMatch
+from rotator.services.common.errors import ChangeRefusedError
 
 _MAX_KEYS_IN_FILE = 100
 _MAX_LINES_FOR_KEY = 5
@@ -61,7 +62,7 @@ def read_key_files(
         target_names: the configured targets, whose names an operator may pass instead of a file.
 
     Raises:
-        AddRefusedError: a file cannot be used. The error names every such file.
+        ChangeRefusedError: a file cannot be used. The error names every such file.
     """
     files: list[KeyFile] = []
     problems = []
@@ -77,7 +78,7 @@ def read_key_files(
                         f"`--name {path.name}` instead of a file"
                     )
     if problems:
-        raise AddRefusedError(*problems)
+        raise ChangeRefusedError(*problems)
     return tuple(files)
 
 

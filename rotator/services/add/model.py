@@ -10,15 +10,7 @@ from pathlib import Path
 from rotator.config.editor import ShellHook
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import SecretRef
-from rotator.errors import ConfigurationError
 from rotator.services.common.standalone import NO_NETWORK_OPTIONS, NetworkOptions
-
-
-class AddRefusedError(ConfigurationError):
-    """The request cannot be carried out, and nothing was changed. Each problem has a next step."""
-
-    def __init__(self, *problems: str) -> None:
-        super().__init__((*problems, "nothing was changed"))
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,8 +12,9 @@ from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.reasons import Reason
 from rotator.errors import Problem
 from rotator.services.add.key_files import KeyFile, find_same_file
-from rotator.services.add.model import AddRefusedError, KeyMatch
+from rotator.services.add.model import KeyMatch
 from rotator.services.add.state import StoredTarget, StoreState
+from rotator.services.common.errors import ChangeRefusedError
 
 _MAX_REPORTED_KEYS = 10
 
@@ -106,17 +107,17 @@ def assign_keys(files: Sequence[KeyFile], inventory: Inventory, name: str | None
         name: the target that the operator named, or None.
 
     Raises:
-        AddRefusedError: a file has no key that rotator can manage, or its owner is ambiguous.
+        ChangeRefusedError: a file has no key that rotator can manage, or its owner is ambiguous.
     """
     result = KeyAssignments()
     problems = list[str]()
     for file in files:
         try:
             _assign_file(file, inventory, name, result)
-        except AddRefusedError as error:
+        except ChangeRefusedError as error:
             problems += error.problems[:-1]
     if problems:
-        raise AddRefusedError(*problems)
+        raise ChangeRefusedError(*problems)
     # One key makes one target, even if another of the files has the key too.
     for target, key_hash in result.takeovers.items():
         result.by_target.setdefault(target, []).extend(result.by_new_key.pop(key_hash, ()))
@@ -140,7 +141,7 @@ def _assign_file(
         skipped += invalid
     problems = [(match.lines[0][0], problem) for match, problem in skipped[:_MAX_REPORTED_KEYS]]
     if not owned and not new:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             *(
                 f"cannot add {file.path}: the key on line {line} is unusable, because "
                 f"{format_key_problem(problem)}"
@@ -222,7 +223,7 @@ def _assign_takeover(
     takeovers = {**result.takeovers, target: result.takeovers.get(target, key_hash)}
     is_contested = takeovers[target] != key_hash or len(set(takeovers.values())) < len(takeovers)
     if len(candidates) > 1 or len(new) > 1 or is_contested:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot add {path}: it has no key of {format_names(keyless)}, and rotator cannot tell "
             "which key replaces which. Put one new key into the file at a time, and name its "
             "target with --name"

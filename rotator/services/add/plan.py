@@ -35,7 +35,6 @@ from rotator.services.add.command_advice import choose_hook_path, list_command_w
 from rotator.services.add.key_files import KeyFile, find_same_file
 from rotator.services.add.model import (
     AddPlan,
-    AddRefusedError,
     AddRequest,
     HookChange,
     KeyMatch,
@@ -45,6 +44,7 @@ from rotator.services.add.model import (
 from rotator.services.add.moves import list_move_warnings, match_moved_files, plan_hook_moves
 from rotator.services.add.ownership import Inventory, assign_keys, format_key_problem
 from rotator.services.add.state import StoredTarget
+from rotator.services.common.errors import ChangeRefusedError
 
 _MAX_BASE_CHARS = 56
 """Leaves room for a number within the 63 characters of a name."""
@@ -80,7 +80,7 @@ def plan_add(given: PlanInput) -> AddPlan:
     """Return the plan for a request.
 
     Raises:
-        AddRefusedError: the request cannot be carried out.
+        ChangeRefusedError: the request cannot be carried out.
     """
     request = given.request
     if request.is_settings_only:
@@ -146,14 +146,14 @@ def _plan_file_targets(given: PlanInput, warnings: list[str]) -> list[TargetPlan
         warnings += _list_leak_warnings(stored, matches)
     if name is not None and name not in assignments.by_target:
         if not assignments.by_new_key:
-            raise AddRefusedError(
+            raise ChangeRefusedError(
                 f"cannot add the target {name}: the key already belongs to "
                 f"{format_names(list(assignments.by_target))}, and one key makes one target. Omit "
                 "--name, or give the application a key of its own first. To rename a target, see "
                 "`rotator docs changes`"
             )
         if name in inventory.store.targets:
-            raise AddRefusedError(
+            raise ChangeRefusedError(
                 f"cannot add the target {name}: a target with that name has another key. Choose "
                 "another --name"
             )
@@ -266,7 +266,7 @@ def _plan_push_target(given: PlanInput) -> TargetPlan:
     if stored is None:
         plan = _plan_new_target(given, name, ())
         if plan.name != name:
-            raise AddRefusedError(f"a group is named {name}: choose another --name")
+            raise ChangeRefusedError(f"a group is named {name}: choose another --name")
     else:
         plan = _plan_existing_target(given, stored, (), None)
     ledger = stored.ledger if stored is not None else None
@@ -280,7 +280,7 @@ def _plan_push_target(given: PlanInput) -> TargetPlan:
         return replace(plan, key=inventory.keys.get(last.hash)) if last else plan
     key = _find_replaced_key(inventory, prefix)
     if (ledger and list_application_keys(ledger)) or not plan.creates_key:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot replace the key {key.hash[:12]}: {name} has a key already, and only a first "
             "key can replace another. Choose another --name, or omit --replaces"
         )
@@ -292,7 +292,7 @@ def _find_replaced_key(inventory: Inventory, prefix: str) -> IssuedKey:
     keys = [key for key in inventory.keys.values() if key.hash.startswith(prefix)]
     if len(keys) != 1:
         subject = f"{len(keys)} keys have" if keys else "no key of the account has"
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"{subject} a hash that begins with {prefix}: `rotator keys` shows the hashes"
         )
     (key,) = keys
@@ -309,7 +309,7 @@ def _find_replaced_key(inventory: Inventory, prefix: str) -> IssuedKey:
         # A key that no longer works can still pass on its limit and its protections.
         problem = inventory.find_import_problem(key, must_work=False)
     if problem:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot replace the key {key.hash[:12]}, because {format_key_problem(problem)}"
         )
     return key

@@ -26,7 +26,6 @@ from rotator.core.target import NEVER_RESETS, KeySettings, Target
 from rotator.services.add.key_files import find_same_file
 from rotator.services.add.model import (
     AddPlan,
-    AddRefusedError,
     AddRequest,
     LimitChange,
     PeriodChange,
@@ -35,6 +34,7 @@ from rotator.services.add.model import (
 )
 from rotator.services.add.plan import find_free_name
 from rotator.services.common.clock import current_time
+from rotator.services.common.errors import ChangeRefusedError
 
 _DEFAULT_LIMIT_RESET = "monthly"
 """For a target without any limit. A lifetime limit would one day stop the application for good."""
@@ -45,7 +45,7 @@ def require_named_target(request: AddRequest, config: Config | None) -> Target:
     for target in config.targets if config else ():
         if target.name == request.name:
             return target
-    raise AddRefusedError(
+    raise ChangeRefusedError(
         f"cannot change {request.name}, because {request.config_file} has no such target: "
         "`rotator status` lists the targets. To add one, also name its FILE or use --push"
     )
@@ -55,7 +55,7 @@ def plan_settings(plan: AddPlan, request: AddRequest, config: Config, text: str)
     """Return the plan with the requested settings in each of its targets, or in the named one.
 
     Raises:
-        AddRefusedError: a target has no limit that could reset.
+        ChangeRefusedError: a target has no limit that could reset.
     """
     configured = {target.name: target for target in config.targets}
     is_named = any(target.name == request.name for target in plan.targets)
@@ -123,7 +123,7 @@ def _plan_limit(request: AddRequest, plan: TargetPlan, current: KeySettings) -> 
     amounts = (request.limit, current.limit, key.limit if key else None)
     amount = next((amount for amount in amounts if amount is not None), None)
     if amount is None:
-        raise AddRefusedError(f"{plan.name} has no limit that could reset: add --limit AMOUNT")
+        raise ChangeRefusedError(f"{plan.name} has no limit that could reset: add --limit AMOUNT")
     reset: str | None = request.limit_reset or current.limit_reset
     if reset is None and (current.limit is not None or (key and key.limit is not None)):
         reset = (key.limit_reset if key else None) or NEVER_RESETS

@@ -18,10 +18,11 @@ from rotator.engine.observation.discovery import find_keys_in_secret, recover_gr
 from rotator.errors import Problem, ServiceError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
-from rotator.services.add.model import AddRefusedError, AddRequest
+from rotator.services.add.model import AddRequest
 from rotator.services.add.state import StoreState, read_store_state
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.setup.access import OpenRouterAccess
 from rotator.services.setup.store import (
     choose_instance,
@@ -131,13 +132,13 @@ def open_new_setup(
 def _reject_lost_installation(
     store: Path, secrets: EmbeddedSecretStore, keys: Mapping[str, IssuedKey]
 ) -> None:
-    """Raise `AddRefusedError` if a new installation would disown the keys in the store's files."""
+    """Raise `ChangeRefusedError` if a new installation would disown the keys in the store's files."""
     locations = [*find_unrecorded_keys(store, secrets, keys)]
     for path in secrets.list_paths():
         if os.path.lexists(secrets.locate_file(path)):
             locations += find_keys_in_secret(path, secrets.read(path), ())
     if (lost := infer_installation((entry.key_hash for entry in locations), keys)) is not None:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot create a configuration, because {store} has keys of the instance "
             f'"{lost.instance}", whose state was removed or lost. To manage them again, run '
             f"`rotator init --store {shlex.quote(str(store))}` with this command's `--base-url` "
@@ -146,13 +147,13 @@ def _reject_lost_installation(
 
 
 def require_usable_store(store: Path | None) -> Path:
-    """Return a new configuration's store, or raise `AddRefusedError` if it cannot be created."""
+    """Return a new configuration's store, or raise `ChangeRefusedError` if it cannot be created."""
     advice = "set XDG_DATA_HOME to a directory in which rotator can keep its store"
     if store is None:
-        raise AddRefusedError(f"cannot create a store, because HOME is not set: {advice}")
+        raise ChangeRefusedError(f"cannot create a store, because HOME is not set: {advice}")
     existing = next(path for path in (store, *store.parents) if os.path.lexists(path))
     if not os.path.isdir(existing) or not os.access(existing, os.W_OK | os.X_OK):  # noqa: PTH112 - never raises
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot create the store {store}, because {existing} is not a writable directory: {advice}"
         )
     return store

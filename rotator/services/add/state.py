@@ -24,7 +24,7 @@ from rotator.engine.observation.ledgers import (
 from rotator.engine.storage.delivery_records import read_delivery_record
 from rotator.engine.storage.liveness import read_last_run
 from rotator.ports import LedgerStore
-from rotator.services.add.model import AddRefusedError
+from rotator.services.common.errors import ChangeRefusedError
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ def read_store_state(
     """Return the state of a configuration's embedded store, which need not exist.
 
     Raises:
-        AddRefusedError: a ledger is unusable, so that the owners of keys are unknown.
+        ChangeRefusedError: a ledger is unusable, so that the owners of keys are unknown.
         ServiceError: the store cannot be read.
     """
     ledgers = _read_ledgers(store)
@@ -150,7 +150,7 @@ def _read_ledgers(store: LedgerStore) -> dict[str, Ledger]:
     for name in walk_ledger_names(store):
         observed = observe_ledger(store, name)
         if observed.error is not None:
-            raise AddRefusedError(
+            raise ChangeRefusedError(
                 f"cannot tell which keys belong to {name}: "
                 f"{observed.error.describe(observed.error_detail)}"
             )

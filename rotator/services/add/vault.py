@@ -13,8 +13,9 @@ from rotator.config.editor import ShellHook, render_hook
 from rotator.config.generator import DEFAULT_FIELD, render_strings, render_target
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.core.scheduling.durations import format_duration
-from rotator.services.add.model import AddRefusedError, AddRequest
+from rotator.services.add.model import AddRequest
 from rotator.services.add.plan import find_free_name, suggest_name
+from rotator.services.common.errors import ChangeRefusedError
 
 
 class ManualStepsRequiredError(Exception):
@@ -35,7 +36,7 @@ def explain_manual_steps(
     """Return the error that says what to write instead. Nothing is read from Vault."""
     files = [str(file) for file in request.files]
     if missing := [file for file in request.files if not os.path.lexists(file)]:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"there is no file {missing[0]}: name a file, or a Vault secret such as secret/apps/NAME"
         )
     names = {target.name for target in config.targets}

@@ -21,19 +21,7 @@ from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.engine.observation.ledgers import observe_ledger
 from rotator.errors import RejectedError, UnauthorizedError, UnreadableSecretError
 from rotator.services.add.config_edit import apply_plan
-from rotator.services.add.config_file import (
-    ensure_replaceable,
-    lock_config,
-    read_config,
-    write_config,
-)
-from rotator.services.add.model import (
-    AddPlan,
-    AddRefusedError,
-    AddRequest,
-    TargetOrigin,
-    TargetPlan,
-)
+from rotator.services.add.model import AddPlan, AddRequest, TargetOrigin, TargetPlan
 from rotator.services.add.plan import find_free_name
 from rotator.services.add.settings import (
     add_effects,
@@ -44,7 +32,14 @@ from rotator.services.add.settings import (
 from rotator.services.add.workflow import AddFailedError, prepare_targets, require_same_base_url
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
+from rotator.services.common.config_file import (
+    ensure_replaceable,
+    lock_config,
+    read_config,
+    write_config,
+)
 from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 
@@ -69,7 +64,7 @@ def add_vault_secrets(
         confirm: shows the plan, and raises an error to cancel.
 
     Raises:
-        AddRefusedError, AddFailedError, ConfigurationError, ServiceError: nothing was changed.
+        ChangeRefusedError, AddFailedError, ConfigurationError, ServiceError: nothing was changed.
     """
     existing = read_config(request.config_file)
     if existing is None or existing[0].vault is None:
@@ -93,7 +88,7 @@ def add_vault_secrets(
         return plan
     removals = tuple(target for target in plan.targets if target.removes_limit)
     if new := [target.name for target in removals if target.origin is TargetOrigin.NEW]:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot remove the limit of {new[0]} before rotator's policy covers its secret: add "
             f"the secret without --limit, and then run `rotator add --name {new[0]} --limit none`"
         )
@@ -113,11 +108,13 @@ def add_vault_secrets(
 
 
 def _validate_request(request: AddRequest, paths: Sequence[str]) -> list[str]:
-    """Return the distinct paths, or raise `AddRefusedError`."""
+    """Return the distinct paths, or raise `ChangeRefusedError`."""
     if len(paths) != len(request.files):
-        raise AddRefusedError(f"{paths[0]} is not a file: add files and Vault secrets separately")
+        raise ChangeRefusedError(
+            f"{paths[0]} is not a file: add files and Vault secrets separately"
+        )
     if request.restart is not None:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"--restart is for a file, and there is no file {paths[0]}. For a Vault secret, let "
             "the agent or the operator that delivers the key restart the application: see "
             "`rotator docs vault`"
@@ -127,7 +124,7 @@ def _validate_request(request: AddRequest, paths: Sequence[str]) -> list[str]:
         try:
             valid.append(parsers.parse_vault_path(path))
         except ValueError as error:
-            raise AddRefusedError(f"there is no file {path}, and a Vault path {error}") from None
+            raise ChangeRefusedError(f"there is no file {path}, and a Vault path {error}") from None
     return list(dict.fromkeys(valid))
 
 
@@ -144,7 +141,7 @@ def _read_with_any_login(
         address = environment.find_address()
         # The operator's token must not go to any server but the one that it is for.
         if not token or address is None or address.value.rstrip("/") != config.vault.address:
-            raise AddRefusedError(
+            raise ChangeRefusedError(
                 f"cannot read {', '.join(paths)} with rotator's login: {error}",
                 f"to use your own login, set {environment.prefix}_ADDR to {config.vault.address}, "
                 f"run `{environment.command} login`, and repeat this command",
@@ -157,7 +154,7 @@ def _read_with_any_login(
         if not error.is_store_error:
             raise
         # The error's own advice is about rotator's configuration and policy, which are not at fault.
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"your own Vault login cannot read {', '.join(paths)}: {error.summary}",
             "check the path: it must name an existing file, or a secret that your login may read "
             "in a KV version 2 engine, such as secret/apps/NAME",
@@ -200,7 +197,7 @@ def _plan_targets(
         found = [entry for entry in locations if entry.secret == path and is_configurable(entry)]
         targets = propose_targets(found, keys, installation, current_time()).targets
         if not targets:
-            raise AddRefusedError(*_explain_missing_key(path, has_keys=bool(found)))
+            raise ChangeRefusedError(*_explain_missing_key(path, has_keys=bool(found)))
         for target in targets:
             assert target.key is not None
             secret = SecretRef(path, target.field)
@@ -219,7 +216,7 @@ def _plan_targets(
         )
     owners = [plan.name for plan in plans]
     if request.name is not None and request.name not in owners:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot add the target {request.name}: the key already belongs to "
             f"{format_names(owners)}, and one key makes one target. Omit --name, or name that target"
         )
@@ -229,12 +226,12 @@ def _plan_targets(
 def _choose_name(request: AddRequest, secret: SecretRef, key: IssuedKey, taken: set[str]) -> str:
     marker = parse_marker(key.name)
     if marker is not None and marker.target in taken:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"the key in {secret.path} already belongs to {marker.target}, and one key makes one "
             "target: let the application read that target's secret, or give it a key of its own"
         )
     if request.name in taken:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot name the target for {secret.path}, field {secret.field}, because the name "
             f"{request.name} is taken: choose another --name, or omit it"
         )

@@ -44,20 +44,8 @@ from rotator.errors import STORE, RotatorError, TransientError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret, SecretFields
 from rotator.services.add.config_edit import apply_network_changes, apply_plan, list_network_changes
-from rotator.services.add.config_file import (
-    ensure_replaceable,
-    lock_config,
-    read_config,
-    write_config,
-)
 from rotator.services.add.key_files import read_key_files
-from rotator.services.add.model import (
-    AddPlan,
-    AddRefusedError,
-    AddRequest,
-    TargetOrigin,
-    TargetPlan,
-)
+from rotator.services.add.model import AddPlan, AddRequest, TargetOrigin, TargetPlan
 from rotator.services.add.ownership import Inventory
 from rotator.services.add.plan import PlanInput, plan_add
 from rotator.services.add.settings import (
@@ -75,7 +63,14 @@ from rotator.services.add.setup import (
 )
 from rotator.services.add.vault import explain_manual_steps
 from rotator.services.common.clock import current_time
+from rotator.services.common.config_file import (
+    ensure_replaceable,
+    lock_config,
+    read_config,
+    write_config,
+)
 from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.common.operation_runner import (
     OperationResults,
     operation_timeout,
@@ -152,7 +147,7 @@ def add_application(
     """Give the request's keys a target and a hook, and deliver keys where the plan says so.
 
     Raises:
-        AddRefusedError, ManualStepsRequiredError, ConfigurationError: nothing was changed.
+        ChangeRefusedError, ManualStepsRequiredError, ConfigurationError: nothing was changed.
         AddFailedError, ServiceError, AuditUnavailableError: the request can be repeated.
     """
     account = Account(caller.warn)
@@ -244,7 +239,7 @@ def _propose(
 
 def require_same_base_url(request: AddRequest, config: Config) -> None:
     if request.base_url not in {None, config.openrouter.base_url}:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"--base-url is {request.base_url}, but {config.source} uses "
             f"{config.openrouter.base_url}: omit --base-url, or choose another file with --config"
         )

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from rotator.config import Config, editor, toml_edit
-from rotator.services.add.config_edit import refuse_uneditable
 from rotator.services.add.settings import is_policy_shared
+from rotator.services.common.config_file import refuse_uneditable
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ def remove_from_config(config: Config, text: str, name: str) -> tuple[str, Confi
     """Return the text without a target, its hooks and its own policy, and the changes.
 
     Raises:
-        AddRefusedError: the text cannot be edited.
+        ChangeRefusedError: the text cannot be edited.
     """
     hooks = {index: hook for index, hook in enumerate(config.hooks) if name in hook.targets}
     own = [index for index, hook in hooks.items() if set(hook.targets) == {name}]

@@ -18,7 +18,7 @@ from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.rules.known_files import list_keys_in_file
 from rotator.core.target import Target
 from rotator.regular_files import is_gone
-from rotator.services.add.config_edit import refuse_uneditable
+from rotator.services.common.config_file import refuse_uneditable
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ def remove_file(
     """Return the text without a target's file and the hooks that only it needs, and the changes.
 
     Raises:
-        AddRefusedError: the text cannot be edited.
+        ChangeRefusedError: the text cannot be edited.
     """
     remaining = tuple(file for file in target.files if file not in spellings)
     restarts = _find_restart_hooks(config, text, target)

@@ -23,14 +23,14 @@ from rotator.engine.observation.observe import observe_with_value
 from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import RotatorError, TransientError
-from rotator.services.add.config_edit import parse_edited
-from rotator.services.add.config_file import (
+from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.config_file import (
     ensure_replaceable,
+    parse_edited,
     read_config,
 )
-from rotator.services.add.model import AddRefusedError
-from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.common.policy_lines import list_policy_lines, require_policy_lines
 from rotator.services.remove.config_edit import ConfigRemoval, remove_from_config
 from rotator.services.remove.files import (
@@ -103,7 +103,7 @@ class RemovePlan:
 def plan_removal(loaded: Config, subject: str, caller: Caller, *, revoke: bool) -> RemovePlan:
     """Return the plan for a target's name or a file's path. Nothing is changed."""
     if (current := read_config(loaded.source)) is None:
-        raise AddRefusedError(f"{loaded.source} was deleted: restore it")
+        raise ChangeRefusedError(f"{loaded.source} was deleted: restore it")
     config, text = current
     plan = RemovePlan(config, text, config, text)
     for name, files in (select_files(config, subject, revoke=revoke) or {subject: ()}).items():
@@ -187,7 +187,7 @@ def _find_target(context: Context, config: Config, name: str) -> Target | None:
     """Return the target that the configuration or the store has, or None."""
     stored = observe_ledger(context.ledgers, name)
     if unusable := check_ledger_unusable(stored):
-        raise AddRefusedError(f"cannot tell which keys belong to {name}: {unusable.sentence}")
+        raise ChangeRefusedError(f"cannot tell which keys belong to {name}: {unusable.sentence}")
     configured = next((target for target in config.targets if target.name == name), None)
     if configured is not None or stored.ledger is None:
         return configured

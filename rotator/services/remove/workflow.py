@@ -21,7 +21,7 @@ from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.storage.audit import audit_command
 from rotator.engine.storage.delivery_records import record_kept_keys
 from rotator.errors import RotatorError
-from rotator.services.add.config_file import (
+from rotator.services.common.config_file import (
     lock_config,
     write_config,
 )
@@ -49,7 +49,7 @@ def remove_application(
         confirm: shows a plan, and raises an error to cancel.
 
     Raises:
-        AddRefusedError, InvalidRequestError, ConfigurationError: nothing was changed.
+        ChangeRefusedError, InvalidRequestError, ConfigurationError: nothing was changed.
         RotatorError: the configuration is unchanged, and the request can be repeated.
     """
     confirmed = plan_removal(config, subject, caller, revoke=revoke)

@@ -1,1 +1,1 @@
-"""Unattended operation: the daemon, a single run, and the destinations of their notifications."""
+"""Unattended operation: the daemon and a single run."""

@@ -14,9 +14,14 @@ from rotator.config.toml_edit import append_element, set_value
 from rotator.config.toml_positions import KeyPath
 from rotator.errors import RotatorError
 from rotator.secret import Secret
-from rotator.services.add.config_edit import parse_edited, refuse_uneditable
-from rotator.services.add.config_file import ensure_replaceable, read_config, write_config
-from rotator.services.add.model import AddRefusedError
+from rotator.services.common.config_file import (
+    ensure_replaceable,
+    parse_edited,
+    read_config,
+    refuse_uneditable,
+    write_config,
+)
+from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.generate.references import find_secret_references, format_setting
 from rotator.services.setup.files import locate_private_file, save_private_file
 
@@ -58,26 +63,28 @@ class SecretEdit:
 
 
 def ensure_storable_url(url: Secret) -> None:
-    """Raise `AddRefusedError` for a URL that rotator would reject when it reads the file."""
+    """Raise `ChangeRefusedError` for a URL that rotator would reject when it reads the file."""
     text = url.reveal()
     if not text:
-        raise AddRefusedError("no URL was given")
+        raise ChangeRefusedError("no URL was given")
     if len(text) >= MAX_SECRET_BYTES:
-        raise AddRefusedError(f"the URL is too long: it must be below {MAX_SECRET_BYTES:,} bytes")
+        raise ChangeRefusedError(
+            f"the URL is too long: it must be below {MAX_SECRET_BYTES:,} bytes"
+        )
     if not text.isascii() or not text.isprintable() or " " in text:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             "the URL contains a space, a line break or a non-ASCII character: give one URL, and "
             "percent-encode such characters"
         )
 
 
 def ensure_applicable(edit: SecretEdit, config: Config) -> None:
-    """Raise `AddRefusedError` if the edit would fail, or if runs could not read the new file."""
+    """Raise `ChangeRefusedError` if the edit would fail, or if runs could not read the new file."""
     ensure_replaceable(config.source)
     for path in filter(None, (config.source, *config.backend.directories, config.audit.path)):
         # Runs belong to that owner, who cannot read a private file of root's.
         if os.geteuid() == 0 and os.path.exists(path) and (owner := path.stat().st_uid):  # noqa: PTH110 - never raises
-            raise AddRefusedError(
+            raise ChangeRefusedError(
                 f"user {owner} owns {path}, and could not read a private file that root saves: run "
                 f"the command as that user, or set `{format_setting(edit.setting)}` manually; see "
                 "`rotator docs monitoring`"

@@ -11,8 +11,8 @@ from rotator.adapters.notify import find_ping_url_problem
 from rotator.config import Config, SecretResolver
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
-from rotator.services.add.config_file import ensure_replaceable
-from rotator.services.add.model import AddRefusedError
+from rotator.services.common.config_file import ensure_replaceable
+from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.generate.references import find_secret_references, format_setting
 from rotator.services.schedule.secret_files import (
     SecretEdit,
@@ -57,7 +57,7 @@ def plan_key_move(config: Config) -> KeyMove | None:
     key = SecretResolver(os.environ).read(source, format_setting(_MANAGEMENT_KEY))
     try:
         ensure_replaceable(config.source)
-    except AddRefusedError as error:
+    except ChangeRefusedError as error:
         cause = f"a scheduled run needs the management key in a file, and not in {source.env}"
         raise ConfigurationError((cause, str(error))) from None
     edit = SecretEdit(config.source, _MANAGEMENT_KEY, MANAGEMENT_KEY_FILE, key)
@@ -68,7 +68,7 @@ def plan_ping(config: Config, url: Secret) -> SecretEdit:
     """Return the change that sets `notify.ping`, or raise `ConfigurationError`."""
     ensure_storable_url(url)
     if problem := find_ping_url_problem(url):
-        raise AddRefusedError(problem)
+        raise ChangeRefusedError(problem)
     edit = SecretEdit(config.source, _PING, "ping-url", url)
     ensure_applicable(edit, config)
     return edit

@@ -55,10 +55,11 @@ from rotator.config.parsers import parse_name
 from rotator.core.formatting import format_names
 from rotator.core.model.outcome import Outcome
 from rotator.redaction import mask_keys, redact_bytes
-from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest, TargetPlan
+from rotator.services.add.model import AddPlan, AddRequest, TargetPlan
 from rotator.services.add.vault import ManualStepsRequiredError
 from rotator.services.add.vault_secrets import add_vault_secrets
 from rotator.services.add.workflow import AddFailedError, add_application
+from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.common.standalone import NetworkOptions
 from rotator.services.setup.access import OpenRouterAccess, resolve_openrouter_access
 from rotator.services.setup.files import validate_config_path
@@ -390,17 +391,17 @@ def locate_config(
         is_named: whether ``--config`` or ``ROTATOR_CONFIG`` names `path`.
 
     Raises:
-        AddRefusedError, InvalidRequestError: there is no configuration, and none can be created.
+        ChangeRefusedError, InvalidRequestError: there is no configuration, and none can be created.
     """
     if os.path.lexists(path):
         if not os.path.exists(path):  # noqa: PTH110 - never raises
-            raise AddRefusedError(f"{path} is a link to a missing file: restore or remove it")
+            raise ChangeRefusedError(f"{path} is a link to a missing file: restore or remove it")
         return path.absolute()
     if not is_named:
         try:
             return choose_user_config(environ)
         except UserConfigError as error:
-            raise AddRefusedError(
+            raise ChangeRefusedError(
                 f"cannot use the default configuration: {error}; correct that, or choose a file "
                 "with --config"
             ) from None
@@ -408,7 +409,7 @@ def locate_config(
     # A schedule runs only one configuration, so the targets of a second one would not be rotated.
     for other in filter(None, (environ.get("ROTATOR_CONFIG"), str(find_default_config(environ)))):
         if store is not None and is_same_store(find_configured_store(Path(other)), store):
-            raise AddRefusedError(
+            raise ChangeRefusedError(
                 f"{path} does not exist, and {other} already configures the store {store}: use "
                 "that configuration, or set XDG_DATA_HOME to another directory for a second store"
             )
@@ -424,7 +425,7 @@ def to_absolute_path(path: str, environ: Mapping[str, str]) -> Path:
     try:
         physical = given.absolute()
     except OSError:
-        raise AddRefusedError("the current directory was deleted: change to another") from None
+        raise ChangeRefusedError("the current directory was deleted: change to another") from None
     # After a link, ".." leads elsewhere than the path without it, so each spelling is checked.
     for spelling in (Path(environ.get("PWD", ""), given), physical):
         candidate = Path(os.path.normpath(spelling))

@@ -9,11 +9,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from rotator.config import Config, parse
+from rotator.config import Config, parse, toml_edit
 from rotator.config.load import MAX_CONFIG_BYTES
 from rotator.config.secrets import describe_read_error
+from rotator.errors import ConfigurationError
 from rotator.regular_files import read_regular_file, write_atomically
-from rotator.services.add.model import AddRefusedError
+from rotator.services.common.errors import ChangeRefusedError
 
 _BYTE_ORDER_MARK = "\ufeff"
 
@@ -30,21 +31,21 @@ def read_config(file: Path) -> tuple[Config, str] | None:
         return None
     except OSError as error:
         cause, advice = describe_read_error(file, error)
-        raise AddRefusedError(f"{file}: {cause}", *filter(None, [advice])) from None
+        raise ChangeRefusedError(f"{file}: {cause}", *filter(None, [advice])) from None
     return parse(content, file), content.decode("utf-8-sig")
 
 
 def ensure_replaceable(file: Path) -> None:
-    """Raise `AddRefusedError` if this user cannot replace an existing file and keep its owner."""
+    """Raise `ChangeRefusedError` if this user cannot replace an existing file and keep its owner."""
     real = _follow_link(file)
     for path in (real, real.parent):
         if not os.access(path, os.W_OK):
-            raise AddRefusedError(
+            raise ChangeRefusedError(
                 f"cannot change {file}, because user {os.geteuid()} may not write to {path}: make "
                 "it writable, or run the command as its owner"
             )
     if os.geteuid() not in {0, owner := real.stat().st_uid}:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot change {file}, because it belongs to user {owner}: run the command as that user"
         )
 
@@ -61,7 +62,7 @@ def lock_config(file: Path, report: Callable[[str], None]) -> Iterator[None]:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot use {folder}: {error.strerror}; choose another file with --config"
         ) from None
     try:
@@ -100,3 +101,22 @@ def write_config(file: Path, text: str, previous: str | None) -> None:
 def _follow_link(file: Path) -> Path:
     """Return the file that a path leads to. A link to a deleted file is itself replaced."""
     return Path(os.path.realpath(file)) if os.path.exists(file) else file  # noqa: PTH110 - never raises
+
+
+@contextmanager
+def refuse_uneditable(config: Config) -> Iterator[None]:
+    """Raise `ChangeRefusedError` if the block cannot edit the configuration's text."""
+    try:
+        yield
+    except toml_edit.TomlEditError as error:
+        raise ChangeRefusedError(f"{config.source}: {error.summary}") from None
+
+
+def parse_edited(config: Config, text: str) -> Config:
+    """Return the configuration that an edited text gives, or raise `ChangeRefusedError`."""
+    try:
+        return parse(text.encode(), config.source)
+    except ConfigurationError as error:
+        raise ChangeRefusedError(
+            f"cannot edit {config.source}, because the result would be invalid: {error.problems[0]}"
+        ) from None

@@ -15,17 +15,18 @@ from rotator.config.toml_edit import remove_table, remove_value
 from rotator.config.toml_positions import KeyPath
 from rotator.core.target import NOTIFY_HOOK
 from rotator.errors import ConfigurationError, RotatorError
-from rotator.services.add.config_edit import parse_edited, refuse_uneditable
-from rotator.services.add.config_file import (
+from rotator.services.common.config_file import (
     ensure_replaceable,
     lock_config,
+    parse_edited,
     read_config,
+    refuse_uneditable,
     write_config,
 )
-from rotator.services.add.model import AddRefusedError
 from rotator.services.common.connection import Caller
+from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.generate.references import find_secret_references
-from rotator.services.run.notifications import may_daemon_be_running
+from rotator.services.notify.notifications import may_daemon_be_running
 from rotator.services.schedule import lookup
 from rotator.services.setup.files import locate_key_directory
 
@@ -109,7 +110,7 @@ def remove_destination(
     destination = _select(destinations, destination_id)
     is_last = [entry for entry in destinations if entry.id != PING_ID] == [destination]
     if is_last and any(hook.call == NOTIFY_HOOK for hook in config.hooks):
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             f"cannot remove the last destination, because a hook in {config.source} has `call = "
             '"notify"`: delete that hook, or run `rotator notify add` first'
         )
@@ -141,12 +142,12 @@ def remove_destination(
 
 def _select(destinations: Sequence[Destination], destination_id: str | None) -> Destination:
     if not destinations:
-        raise AddRefusedError("there is no destination and no ping to remove")
+        raise ChangeRefusedError("there is no destination and no ping to remove")
     matches = [entry for entry in destinations if destination_id in (None, entry.id)]
     if len(matches) != 1:
         # The argument is not repeated, because it may be the secret URL.
         choices = ", ".join(f"{entry.id} ({entry.service})" for entry in destinations)
-        raise AddRefusedError(f"give one ID that `rotator notify list` shows: {choices}")
+        raise ChangeRefusedError(f"give one ID that `rotator notify list` shows: {choices}")
     return matches[0]
 
 

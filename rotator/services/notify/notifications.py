@@ -12,9 +12,8 @@ from rotator.config import Config, SecretResolver
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ConfigurationError, RotatorError
 from rotator.secret import Secret
-from rotator.services.add.model import AddRefusedError
 from rotator.services.common.connection import Caller, open_runtime
-from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.errors import ChangeRefusedError, InvalidRequestError
 from rotator.services.schedule import lookup
 from rotator.services.schedule.secret_files import (
     SecretEdit,
@@ -79,14 +78,14 @@ def add_destination(
     if lookup.is_run_by_wrapper(os.environ) or lookup.is_hardened_config(
         lookup.resolve_config(config.source), lookup.detect_host()
     ):
-        raise AddRefusedError(
+        raise ChangeRefusedError(
             "the hardened service cannot read a user's private file: store the URL as a "
             "credential; see `rotator docs install-systemd`"
         )
     url = read_url()
     ensure_storable_url(url)
     if problem := find_url_problem(url):
-        raise AddRefusedError(problem)
+        raise ChangeRefusedError(problem)
     if _is_configured(url, config):
         _send_test(url, config)
         return None

@@ -1,0 +1,1 @@
+"""The workflows of `notify`: adding, removing and testing the destinations of notifications."""
