@@ -98,11 +98,6 @@ def wrap_prompt(question: str) -> str:
     return wrap_line(question, terminal_width() - _ANSWER_WIDTH, 2)
 
 
-def short_hash(key_hash: str | None) -> str:
-    """Return the first 12 digits of a key's hash, which identify the key in commands."""
-    return key_hash[:12] if key_hash is not None else "(no key)"
-
-
 def print_notice(text: str, *, color: str | None = None) -> None:
     """Print a line on standard error, with the prefix ``rotator:``."""
     _print_line(f"rotator: {escape_controls(text)}", 2, err=True, color=color)

@@ -162,3 +162,8 @@ def format_time_until(at: datetime | None, now: datetime) -> str:
     if remaining <= timedelta(seconds=1):
         return "now"
     return f"in {format_age(remaining.total_seconds())}"
+
+
+def short_hash(key_hash: str | None) -> str:
+    """Return the first 12 digits of a key's hash, which identify the key in commands."""
+    return key_hash[:12] if key_hash is not None else "(no key)"

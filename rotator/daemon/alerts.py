@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 
-from rotator.core.formatting import capitalize_first
+from rotator.core.formatting import capitalize_first, short_hash
 from rotator.core.model.alerts import AlertSet, build_target_alerts, classify_outage
 from rotator.core.model.health import Health
 from rotator.core.planner.lost_limit import build_lost_limit_alerts
@@ -57,7 +57,8 @@ def collect_target_alerts(
         if not report.target.is_configured:
             # Its own subject, because another configuration may have the target and its alerts.
             blocked = {
-                (old.key or "")[:12]: f"{name}: {old.sentence}" for old in status.blocked_findings
+                short_hash(old.key or ""): f"{name}: {old.sentence}"
+                for old in status.blocked_findings
             }
             if plan is not None:
                 yield (

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from math import inf
 
+from rotator.core.formatting import short_hash
 from rotator.core.keys.model import IssuedKey, SpendCounters, find_invalid_reason
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.anomalies import (
@@ -162,7 +163,7 @@ def _iter_key_series(context: Context, account: AccountListing) -> Iterator[_Ser
         if is_small or find_invalid_reason(key, now) is not None or not is_unmanaged(context, key):
             continue
         if key.limit is None:
-            command = f"rotator keys limit {key.hash[:12]} AMOUNT --reset monthly"
+            command = f"rotator keys limit {short_hash(key.hash)} AMOUNT --reset monthly"
             yield build(key, f". It has no limit: set one with `{command}`")
             continue
         if not key.include_byok_in_limit:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from rotator.core.formatting import format_limit
+from rotator.core.formatting import format_limit, short_hash
 from rotator.core.ledger.edits import AcquireClaim, PromoteKey, RecordSecretDrift
 from rotator.core.ledger.history import (
     HistoryEntry,
@@ -193,7 +193,7 @@ class _OperationSummary:
                 self.kind = _KIND_BY_STEP[step]
                 self.at = at
                 if record["event"] == KeyLimitSet.name:
-                    key = _get_text_field(record, "key_hash")[:12]
+                    key = short_hash(_get_text_field(record, "key_hash"))
                     self.sentence = f"limit of {key} changed to {_format_event_limit(record)}"
                 elif self.kind is HistoryEntryKind.WITHDRAWN:
                     self.sentence = "the key was removed from the secret"

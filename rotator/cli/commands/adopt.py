@@ -17,8 +17,9 @@ from rotator.cli.common.session import (
     resolve_name,
     terminal_caller,
 )
-from rotator.cli.output import echo, print_json, short_hash
+from rotator.cli.output import echo, print_json
 from rotator.config import Config
+from rotator.core.formatting import short_hash
 from rotator.core.model.outcome import ResultCode
 from rotator.services.rotation.key_operations import adopt_instance_keys, adopt_target
 

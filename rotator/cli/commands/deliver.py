@@ -21,7 +21,8 @@ from rotator.cli.common.session import (
     pass_session,
     resolve_name,
 )
-from rotator.cli.output import echo, print_json, short_hash
+from rotator.cli.output import echo, print_json
+from rotator.core.formatting import short_hash
 from rotator.services.rotation.key_operations import deliver_target
 
 

@@ -38,7 +38,6 @@ from rotator.cli.output import (
     print_json,
     print_table,
     print_terminal_hint,
-    short_hash,
     warn,
 )
 from rotator.core.formatting import (
@@ -50,6 +49,7 @@ from rotator.core.formatting import (
     format_timestamp,
     format_until_reset,
     pluralize,
+    short_hash,
 )
 from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limit_period_end
 from rotator.core.keys.owner import describe_owner

@@ -12,8 +12,8 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.preview import Row, describe_key, print_rows, require_confirmation
 from rotator.cli.common.session import InterruptFlag, complete_target, pass_session, terminal_caller
-from rotator.cli.output import echo, short_hash, warn
-from rotator.core.formatting import format_limit, format_names, format_time_until
+from rotator.cli.output import echo, warn
+from rotator.core.formatting import format_limit, format_names, format_time_until, short_hash
 from rotator.regular_files import is_gone
 from rotator.services.common.clock import current_time
 from rotator.services.remove.files import FileRemoval

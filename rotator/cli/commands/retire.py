@@ -15,7 +15,7 @@ from rotator.cli.common.session import (
     pass_session,
     resolve_name,
 )
-from rotator.cli.output import short_hash
+from rotator.core.formatting import short_hash
 from rotator.services.rotation.key_operations import retire_old_keys
 
 

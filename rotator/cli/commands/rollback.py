@@ -19,7 +19,7 @@ from rotator.cli.common.session import (
     pass_session,
     resolve_name,
 )
-from rotator.cli.output import short_hash
+from rotator.core.formatting import short_hash
 from rotator.core.model.outcome import ResultCode
 from rotator.services.rotation.key_operations import roll_back_target
 

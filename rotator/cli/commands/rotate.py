@@ -36,9 +36,9 @@ from rotator.cli.common.session import (
     terminal_caller,
 )
 from rotator.cli.common.status_format import plan_report_to_json, print_global_warnings
-from rotator.cli.output import echo, escape_controls, print_json, short_hash, warn
+from rotator.cli.output import echo, escape_controls, print_json, warn
 from rotator.config import Config
-from rotator.core.formatting import format_limit, pluralize
+from rotator.core.formatting import format_limit, pluralize, short_hash
 from rotator.core.model.actions import RotateKey
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.errors import ServiceError, UnauthorizedError

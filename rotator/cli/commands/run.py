@@ -14,8 +14,8 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
 from rotator.cli.common.state_styles import STATE_STYLES
 from rotator.cli.common.target_format import failure_to_json, target_to_json
-from rotator.cli.output import echo, print_failure, print_json, short_hash, warn
-from rotator.core.formatting import format_names, pluralize
+from rotator.cli.output import echo, print_failure, print_json, warn
+from rotator.core.formatting import format_names, pluralize, short_hash
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import TargetState
 from rotator.errors import ConfigurationError

@@ -20,7 +20,6 @@ from rotator.cli.output import (
     print_json,
     print_table,
     print_terminal_hint,
-    short_hash,
     warn,
 )
 from rotator.core.formatting import (
@@ -29,6 +28,7 @@ from rotator.core.formatting import (
     format_names,
     format_timestamp,
     pluralize,
+    short_hash,
 )
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import TargetState

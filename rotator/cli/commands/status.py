@@ -33,6 +33,7 @@ from rotator.core.formatting import (
     format_time_until,
     format_timestamp,
     pluralize,
+    short_hash,
 )
 from rotator.core.keys.unaccounted import UnaccountedReport
 from rotator.core.model.incidents import Incident
@@ -214,7 +215,7 @@ def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool)
         age = "-"
         if served is not None:
             age = format_age((now - served.effective_minted_at).total_seconds())
-        key = served.hash[:12] if served is not None else "-"
+        key = short_hash(served.hash) if served is not None else "-"
         due = format_time_until(view.next_due, now) if view.hold is None else "on hold"
         old_keys = view.labeled_old_key_summary if is_terminal() else view.old_key_summary
         lines.append([str(row.state), row.target.name, key, age, due, old_keys or "-"])

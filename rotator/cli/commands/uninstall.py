@@ -15,9 +15,9 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
 from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
-from rotator.cli.output import echo, is_terminal, short_hash, warn
+from rotator.cli.output import echo, is_terminal, warn
 from rotator.config import Config
-from rotator.core.formatting import format_names, pluralize
+from rotator.core.formatting import format_names, pluralize, short_hash
 from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
 from rotator.services.common.errors import CancelledError
 from rotator.services.schedule import lookup

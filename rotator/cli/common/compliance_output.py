@@ -8,8 +8,8 @@ from math import ceil
 from typing import Any
 
 from rotator import __version__
-from rotator.cli.output import echo, print_csv, print_table, short_hash, warn
-from rotator.core.formatting import format_timestamp, pluralize
+from rotator.cli.output import echo, print_csv, print_table, warn
+from rotator.core.formatting import format_timestamp, pluralize, short_hash
 from rotator.core.keys.age_records import MAX_RECORDED_KEYS, AgeRecord
 from rotator.core.keys.compliance import Breach, ComplianceReport
 from rotator.core.keys.owner import describe_owner

@@ -8,15 +8,8 @@ from typing import Any
 from rotator.cli import exit_codes
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.target_format import shorten_hook_failure
-from rotator.cli.output import (
-    echo,
-    print_failure,
-    print_json,
-    print_terminal_hint,
-    short_hash,
-    warn,
-)
-from rotator.core.formatting import format_names, format_utc_day
+from rotator.cli.output import echo, print_failure, print_json, print_terminal_hint, warn
+from rotator.core.formatting import format_names, format_utc_day, short_hash
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.target import parse_customer_ref
 from rotator.services.common.operation_runner import OperationResults

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 import click
 
 from rotator.cli.common.session import InterruptFlag, is_confirmed
-from rotator.cli.output import echo, short_hash
-from rotator.core.formatting import format_limit, quote_untrusted
+from rotator.cli.output import echo
+from rotator.core.formatting import format_limit, quote_untrusted, short_hash
 from rotator.core.keys.model import IssuedKey
 from rotator.services.common.errors import ChangeRefusedError
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from rotator.cli.common.history_format import format_entry
 from rotator.cli.common.json_output import attributes_to_json
-from rotator.cli.output import echo, is_terminal, short_hash
+from rotator.cli.output import echo, is_terminal
 from rotator.core.customers.scheduled_settings import format_upcoming_changes
 from rotator.core.customers.settings import Customer
 from rotator.core.formatting import (
@@ -22,6 +22,7 @@ from rotator.core.formatting import (
     format_time_until,
     format_timestamp,
     format_utc_day,
+    short_hash,
 )
 from rotator.core.keys.attachments import Attachment
 from rotator.core.ledger.history import HistoryEntry, HistoryEntryKind

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, short_hash
 
 _MAX_GROUPS = 5
 _MAX_KEYS_IN_GROUP = 5
@@ -97,7 +97,7 @@ class UnaccountedReport:
             yield "Unaccounted keys, which applications may be using:"
         for group in shown:
             limit = len(group.hashes) if show_all else _MAX_KEYS_IN_GROUP
-            keys = format_names([key_hash[:12] for key_hash in group.hashes], limit)
+            keys = format_names([short_hash(key_hash) for key_hash in group.hashes], limit)
             yield f"  {keys}: {group.describe()}"
         if hidden := sum(len(group.hashes) for group in self.groups[len(shown) :]):
             yield f"  and {hidden} more: see `rotator status --all`"

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
+from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import Ledger, RetiringKey
 
 _CLOCK_TOLERANCE = timedelta(minutes=5)
@@ -79,7 +80,7 @@ class HistoryEntry:
 
 def format_short_hash(key: str | None) -> str:
     """Return the first 12 digits of a hash, which commands accept, or "a key" if it is unknown."""
-    return key[:12] if key else "a key"
+    return short_hash(key) if key else "a key"
 
 
 def format_replacement(old: str | None, new: str | None) -> str:

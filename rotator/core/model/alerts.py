@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from rotator.core.formatting import format_exact_money, format_money
+from rotator.core.formatting import format_exact_money, format_money, short_hash
 from rotator.core.ledger.model import FailureRecord, LimitWarning
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
@@ -91,7 +91,7 @@ def build_target_alerts(
         consumer_impact: a sentence on whether applications have a working key during the failure.
     """
     for finding in findings:
-        yield f"{finding.reason} {(finding.key or '')[:12]}".strip(), finding.sentence
+        yield f"{finding.reason} {short_hash(finding.key or '')}".strip(), finding.sentence
     if failure is not None and failure.reason is Reason.REFUSED and is_store_failure(failure):
         yield "failing", f"rotator cannot use its secret: {failure.detail}. {consumer_impact}"
     elif failure is not None and now - failure.since > _FAILURE_ALERT_DELAY:

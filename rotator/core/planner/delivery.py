@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from datetime import datetime
 
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import RemovalMode, RetiringKey, ServedKey
 from rotator.core.model.actions import (
@@ -289,7 +289,7 @@ def _describe_old_keys(snapshot: Snapshot, file: ObservedFile) -> Iterator[str]:
         if not isinstance(key, RetiringKey):
             continue
         state = ", which no longer works" if is_known_invalid(snapshot, key) else ""
-        warning = f"{file.path} still has the old key {key.hash[:12]}{state}."
+        warning = f"{file.path} still has the old key {short_hash(key.hash)}{state}."
         # For the key that a delivery replaces, a failure of that delivery has the next step.
         is_replaceable = position == 0 and not file.is_source
         if is_replaceable and snapshot.ledger.is_delivery_pending:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rotator.core.formatting import format_configured_limit
+from rotator.core.formatting import format_configured_limit, short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import Finding, Plan, RotateKey, UpdateLedger
@@ -28,14 +28,14 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
             plan.reason is Reason.PUT_BACK and key is not None and key.has_removal_claim
         ):
             detail = (
-                f"The old key {key.hash[:12]}, which rotator had disabled or deleted, was written "
+                f"The old key {short_hash(key.hash)}, which rotator had disabled or deleted, was written "
                 f"back into {snapshot.target.secret}. Correct the deployment that wrote it. "
                 f"{_RESTART_ADVICE}"
             )
             return Finding(Reason.PUT_BACK, detail, key.hash)
         case RotateKey() if served is not None and _has_failed_unexpectedly(snapshot, plan.reason):
             detail = (
-                f"{plan.reason.meaning} rotator has replaced that key, {served.hash[:12]}. "
+                f"{plan.reason.meaning} rotator has replaced that key, {short_hash(served.hash)}. "
                 f"{_RESTART_ADVICE}"
             )
             return Finding(plan.reason, detail, served.hash)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.formatting import format_limit
+from rotator.core.formatting import format_limit, short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import KeyTerms, LostLimit, TrackedKey
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
@@ -150,7 +150,7 @@ def describe_lost_limit(lost: LostLimit, served: TrackedKey) -> str:
     """Return the message about a lost limit for the log, the audit trail and notifications."""
     limit = format_limit(lost.limit, lost.reset)
     return (
-        f"The served key {served.hash[:12]} has no limit, but the earlier key {lost.key[:12]} had a "
+        f"The served key {short_hash(served.hash)} has no limit, but the earlier key {short_hash(lost.key)} had a "
         f"{limit} limit. Set `limit` in the target's configuration, which applies to all its keys, "
         "or set the served key's limit in OpenRouter's console."
     )
@@ -162,4 +162,4 @@ def build_lost_limit_alerts(snapshot: Snapshot) -> dict[str, str]:
     lost = ledger.lost_limit if ledger is not None else None
     if lost is None or lost.reported_at is None or snapshot.served is None:
         return {}
-    return {f"limit lost {lost.key[:12]}": describe_lost_limit(lost, snapshot.served)}
+    return {f"limit lost {short_hash(lost.key)}": describe_lost_limit(lost, snapshot.served)}

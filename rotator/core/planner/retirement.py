@@ -12,7 +12,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from datetime import datetime
 
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import ClaimKind, RemovalMode, RetiringKey
@@ -365,7 +365,7 @@ def check_retiring_key(
         return (used_elsewhere,)
     if reason is Reason.BLOCKED and _was_grace_just_restarted(snapshot, entry):
         return (_build_grace_restart_finding(snapshot, entry),)
-    retire = f"run `rotator retire {snapshot.target.name} {entry.hash[:12]}`"
+    retire = f"run `rotator retire {snapshot.target.name} {short_hash(entry.hash)}`"
     advice = f"To disable it again, {retire}."
     if reason is Reason.BLOCKED:
         used_at = entry.last_used_at
@@ -425,5 +425,5 @@ def _build_secret_recreated_finding(snapshot: Snapshot, entry: RetiringKey) -> F
 def _format_disable_hint(snapshot: Snapshot, entry: RetiringKey) -> str:
     """Return the clause that tells an operator how to disable a retiring key."""
     if snapshot.target.is_configured:
-        return f"run `rotator retire {snapshot.target.name} {entry.hash[:12]}`"
+        return f"run `rotator retire {snapshot.target.name} {short_hash(entry.hash)}`"
     return "disable it in OpenRouter's console"  # commands only accept configured targets

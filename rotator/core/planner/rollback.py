@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from rotator.core.formatting import short_hash
 from rotator.core.keys.model import find_invalid_reason
 from rotator.core.ledger.model import ClaimKind, RemovalMode, RetiringKey
 from rotator.core.model.actions import Finding, NeedKeyLookup, NeedSecretVersions, Plan, RollBackKey
@@ -101,9 +102,7 @@ def plan_rollback(snapshot: Snapshot, rollback: RollbackSelection) -> Plan:
         return Plan.from_blocker(Finding(Reason.OLD_KEY_GONE, hint, entry.hash))
     if lookup.key.disabled and not entry.disable_claimed and rollback.is_auto_selected:
         # The key may have been disabled after a leak that a restored ledger does not record.
-        override_hint = (
-            f"To serve it anyway, run `rotator rollback {snapshot.target.name} {entry.hash[:12]}`."
-        )
+        override_hint = f"To serve it anyway, run `rotator rollback {snapshot.target.name} {short_hash(entry.hash)}`."
         detail = f"It is disabled, and the ledger does not show that rotator disabled it. {override_hint}"
         return Plan.from_blocker(Finding(Reason.OLD_KEY_REFUSED, detail, entry.hash))
     version, unread_versions = _find_version_with_key(snapshot, entry)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 
+from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
@@ -85,7 +86,7 @@ def _build_finding(snapshot: Snapshot, key: RetiringKey) -> Finding:
     """
     blocker = _find_blocker(snapshot, key)
     cause = blocker.sentence if blocker else "rotator disables it once a run shows it to be unused."
-    retire = f"rotator retire {snapshot.target.name} {key.hash[:12]}"
+    retire = f"rotator retire {snapshot.target.name} {short_hash(key.hash)}"
     detail = f"{cause} If no application needs the key, run `{retire}` to disable it now."
     return Finding(Reason.BLOCKED, detail, key.hash, is_expected=blocker is None)
 
@@ -97,7 +98,7 @@ def _build_unconfigured_finding(
     target = snapshot.target
     problems = (found for found in findings if found.attention and found.key in (None, key.hash))
     blocker = _find_blocker(snapshot, key) or next(problems, None)
-    sentences = [f"The key is {key.hash[:12]}, and its target is not in this configuration."]
+    sentences = [f"The key is {short_hash(key.hash)}, and its target is not in this configuration."]
     if blocker is not None and blocker.reason is not Reason.BLOCKED:
         sentences.append(blocker.sentence)
     if is_retired_by_removal(target, key):
@@ -105,7 +106,7 @@ def _build_unconfigured_finding(
     elif not target.is_customer:
         sentences.append(f"If the target was removed, run `rotator remove {target.name}`.")
     sentences.append(
-        f"If no application needs the key, run `rotator keys disable {key.hash[:12]}`."
+        f"If no application needs the key, run `rotator keys disable {short_hash(key.hash)}`."
     )
     is_stuck = blocker is not None or snapshot.ledger.failure is not None
     return Finding(Reason.BLOCKED, " ".join(sentences), key.hash, is_expected=not is_stuck)

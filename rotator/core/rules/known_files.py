@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.model import find_invalid_reason
 from rotator.core.ledger.model import Ledger, RetiringKey, ServedKey
 from rotator.core.model.actions import Finding
@@ -102,7 +102,7 @@ def _format_missing_key_advice(snapshot: Snapshot, file: ObservedFile) -> str:
     copy = f"the served key from {location} into the file."
     if not file.digests:
         return f"Copy {copy}"
-    keys = format_names(sorted(digest[:12] for digest in file.digests))
+    keys = format_names(sorted(short_hash(digest) for digest in file.digests))
     warning = f"This target neither rotates nor revokes {keys}, which the file has instead."
     if snapshot.secret_file is None:
         return f"{warning} Copy {copy}"
@@ -139,7 +139,7 @@ def check_files(snapshot: Snapshot) -> Iterator[Finding]:
             yield Finding(Reason.NOT_SWITCHED, detail, file_key.hash)
         for key in other_keys if file_key is snapshot.served else ():
             if is_known_invalid(snapshot, key):
-                detail = f"rotator leaves {key.hash[:12]} in {file.path}: remove it there."
+                detail = f"rotator leaves {short_hash(key.hash)} in {file.path}: remove it there."
                 yield Finding(Reason.OLD_KEY_IN_FILE, detail, key.hash)
 
 

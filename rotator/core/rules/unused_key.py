@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import pairwise
 
-from rotator.core.formatting import format_age
+from rotator.core.formatting import format_age, short_hash
 from rotator.core.model.actions import Finding
 from rotator.core.model.application_files import UseHistory
 from rotator.core.model.snapshot import Snapshot
@@ -71,7 +71,7 @@ def check_unused_key(snapshot: Snapshot) -> Finding | None:
 def build_unused_key_alerts(snapshot: Snapshot) -> dict[str, str]:
     """Return the alert about an unused key as `{stable name: text}`, or no alerts."""
     finding = check_unused_key(snapshot)
-    return {f"unused after {(finding.key or '')[:12]}": finding.sentence} if finding else {}
+    return {f"unused after {short_hash(finding.key or '')}": finding.sentence} if finding else {}
 
 
 def _has_history(snapshot: Snapshot) -> bool:

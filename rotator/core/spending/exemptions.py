@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import ClassVar
 
-from rotator.core.formatting import format_limit, format_money
+from rotator.core.formatting import format_limit, format_money, short_hash
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import Ledger, ServedKey
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
@@ -163,7 +163,7 @@ def describe_exemption(snapshot: Snapshot) -> str:
     if (budget := build_unenforced_budget(snapshot)) is None:
         for key in snapshot.ledger.retiring:
             if key.limit_kept and snapshot.is_key_valid(key.hash):
-                return f"The limit is not enforced on the old key {key.hash[:12]}, which can spend until it is disabled."
+                return f"The limit is not enforced on the old key {short_hash(key.hash)}, which can spend until it is disabled."
         return ""
     limit = format_limit(budget.limit_amount, budget.limit.reset)
     spent = f" ({format_money(budget.reported_spent)} spent)" if budget.spent_by_key else ""

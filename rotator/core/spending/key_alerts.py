@@ -6,7 +6,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime
 
-from rotator.core.formatting import format_exact_money, format_limit, format_money, quote_untrusted
+from rotator.core.formatting import (
+    format_exact_money,
+    format_limit,
+    format_money,
+    quote_untrusted,
+    short_hash,
+)
 from rotator.core.keys.model import (
     RESET_LAG,
     IssuedKey,
@@ -79,7 +85,7 @@ def build_unmanaged_key_alerts(
         return {}
     amounts = f"{format_money(spent)} of {format_limit(key.limit, key.limit_reset)}"
     effect = ". Its requests are rejected" if is_exhausted else ""
-    name = f"{key.hash[:12]} limit {share} of {_name_limit_period(limit, now)}"
+    name = f"{short_hash(key.hash)} limit {share} of {_name_limit_period(limit, now)}"
     return {name: f"{_name_key(key)} has spent {share}% of its limit: {amounts}{effect}"}
 
 
@@ -129,4 +135,6 @@ def _name_limit_period(limit: KeyLimit, now: datetime) -> str:
 
 def _name_key(key: IssuedKey) -> str:
     """Name a key, with a zero-width space that breaks up markup such as ``<!channel>``."""
-    return f"Unmanaged key {key.hash[:12]} {quote_untrusted(key.name)}".replace("<", "<\u200b")
+    return f"Unmanaged key {short_hash(key.hash)} {quote_untrusted(key.name)}".replace(
+        "<", "<\u200b"
+    )

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from enum import Enum, auto
 
 from rotator.core.customers.problems import are_settings_applied
+from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import RollBackKey, RotateKey
 from rotator.core.model.request import OperatorRequest
@@ -336,7 +337,7 @@ def _log_external_rotation(previous: ReconcileReport | None, current: ReconcileR
         return
     if served[0] is None or served[0].hash != served[1].hash:
         message = "target %s: now serves key %s, published by a command or another process"
-        _log.info(message, current.target.name, served[1].hash[:12])
+        _log.info(message, current.target.name, short_hash(served[1].hash))
 
 
 def _is_request_finished(

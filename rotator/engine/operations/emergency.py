@@ -19,7 +19,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.leak_response import (
     format_forced_stop_advice,
     format_peer_scan_warning,
@@ -296,7 +296,7 @@ class _EmergencyRotation:
             operation.name,
             first_failure.verdict,
             reason=first_failure.reason,
-            detail=f"{key_hash[:12]} still works, because {cause}",
+            detail=f"{short_hash(key_hash)} still works, because {cause}",
         )
 
     def _add_former_keys(self, ledger: Ledger) -> bool:
@@ -398,7 +398,7 @@ def _partial_outcome(outcome: Outcome, ledger: Ledger, request: OperatorRequest)
     served = ledger.served
     assert served is not None  # the ledger records a finished rotation
     enabled = [
-        key.hash[:12] for key in _keys_to_disable(ledger, request) if key.disabled_at is None
+        short_hash(key.hash) for key in _keys_to_disable(ledger, request) if key.disabled_at is None
     ]
     arguments = f"{outcome.name} {enabled[0]}" if request.single_key and enabled else outcome.name
     warning = f"{', '.join(enabled)} still works (`rotator retire {arguments}` tries again)"
@@ -408,7 +408,7 @@ def _partial_outcome(outcome: Outcome, ledger: Ledger, request: OperatorRequest)
 
 def _left_behind_outcome(outcome: Outcome, leaked: RetiringKey) -> Outcome:
     """Return the outcome if the leaked key stays enabled because a former path still serves it."""
-    key = leaked.hash[:12]
+    key = short_hash(leaked.hash)
     detail = (
         f"{key} still works, because {leaked.secret} has it, which is no longer configured: "
         f"remove it there, then run `rotator retire {outcome.name} {key}`"

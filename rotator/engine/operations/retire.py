@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from rotator.core.formatting import short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import RetiringKey
 from rotator.core.model.outcome import Outcome, ResultCode
@@ -85,7 +86,7 @@ def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome
     outcome = run_until(operation, None, check_disabled)
     if outcome.verdict is ResultCode.DONE:
         return outcome
-    short_hashes = ", ".join(key[:12] for key in remaining)
+    short_hashes = ", ".join(short_hash(key) for key in remaining)
     return replace(outcome, detail=f"{short_hashes} still works: {outcome.detail}")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
+from rotator.core.formatting import short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import Finding, RollBackKey
@@ -148,11 +149,11 @@ def _check_rolled_back(
             return confirm_published(operation, report, ledger, old_hash, ResultCode.ROLLED_BACK)
         reconcile(operation.context, operation.target)  # replaces the key, as a daemon would
         hint = f"run `rotator status {operation.name}` to see which key is served now"
-        detail = f"{key_hash[:12]} is marked as leaked, so it cannot remain the served key: {hint}."
+        detail = f"{short_hash(key_hash)} is marked as leaked, so it cannot remain the served key: {hint}."
         return Outcome(operation.name, ResultCode.FAILED, reason=Reason.COMPROMISED, detail=detail)
     if RollBackKey in report.executed_actions:
         detail = (
-            f"{key_hash[:12]} was served again, but has been replaced since: run "
+            f"{short_hash(key_hash)} was served again, but has been replaced since: run "
             f"`rotator status {operation.name}` to see which key is served now."
         )
         return Outcome(

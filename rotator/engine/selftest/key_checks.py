@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from itertools import zip_longest
 
+from rotator.core.formatting import short_hash
 from rotator.core.keys.marker import MAX_KEY_NAME_CHARS, parse_marker
 from rotator.core.keys.model import KeyTag, NewKeySpec
 from rotator.core.selftest import AssumptionResult, SelftestCheck
@@ -393,7 +394,7 @@ def _find_creators(run: SelftestRun) -> dict[str, str]:
     creators: dict[str, str] = {}
     for row in enabled:
         if isinstance(creator := row.get("creator_user_id"), str) and creator:
-            creators.setdefault(creator, f"key {row['hash'][:12]}")
+            creators.setdefault(creator, f"key {short_hash(row['hash'])}")
     own = run.management_key.get("creator_user_id")
     if not creators and isinstance(own, str) and own:
         return {own: "the management key"}  # reveals whether the listing hides creators

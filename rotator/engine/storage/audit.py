@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from rotator.core.formatting import short_hash
 from rotator.engine.context import Context, log
 from rotator.errors import (
     AuditUnavailableError,
@@ -98,7 +99,7 @@ def run_audited(
             key_hash = fields.get("key_hash") or intent.key_hash or ""
             subject = f"target {intent.target}" if intent.target else "account"
             extra = {"json_fields": {"audit_event": intent.name, "key_hash": key_hash or None}}
-            log.info("%s: %s %s", subject, intent.log_message, key_hash[:12], extra=extra)
+            log.info("%s: %s %s", subject, intent.log_message, short_hash(key_hash), extra=extra)
         return returned
 
 

@@ -14,6 +14,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
+from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import ServedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.target import Target
@@ -96,7 +97,7 @@ def _identify_schedule(target: Target, served: ServedKey | None) -> str | None:
     if served is None or target.policy.max_age is None or served.age_from == served.due_from:
         return None
     # Whole seconds, because the ledger may store the time with less precision.
-    return f"{served.hash[:12]} {int(served.due_from.timestamp())}"
+    return f"{short_hash(served.hash)} {int(served.due_from.timestamp())}"
 
 
 def digest_target_name(target: Target) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from rotator.core.formatting import short_hash
 from rotator.core.keys.model import ASSUMED_PROPAGATION_SECONDS
 from rotator.engine.context import Context, log
 from rotator.engine.storage.audit import append_audit_event
@@ -37,7 +38,9 @@ def record_propagation(
     if not seconds:
         return
     log.info(
-        "OpenRouter may accept key %s for up to %g more seconds", intent.key_hash[:12], seconds
+        "OpenRouter may accept key %s for up to %g more seconds",
+        short_hash(intent.key_hash),
+        seconds,
     )
     event = KeyPropagation(
         phase=Phase.OUTCOME,

@@ -8,7 +8,7 @@ from http import HTTPStatus
 
 from rotator.config import Config
 from rotator.core.customers.settings import is_valid_customer_id
-from rotator.core.formatting import quote_untrusted
+from rotator.core.formatting import quote_untrusted, short_hash
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import Finding
@@ -62,7 +62,7 @@ def query_activity(
             return f"the keys of {' and '.join(targets)}", _join_keys(runtime, ledgers)
         key = _select_key(runtime, targets, caller)
         report = build_activity_report(runtime.issuer.activity(key.hash), runtime.clock.now())
-        return f"the key {key.hash[:12]} {quote_untrusted(key.name)}", report
+        return f"the key {short_hash(key.hash)} {quote_untrusted(key.name)}", report
 
 
 def _describe_scope(runtime: Runtime, caller: Caller) -> str:

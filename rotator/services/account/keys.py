@@ -8,7 +8,13 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 from rotator.config import Config
-from rotator.core.formatting import find_closest_match, format_names, pluralize, quote_untrusted
+from rotator.core.formatting import (
+    find_closest_match,
+    format_names,
+    pluralize,
+    quote_untrusted,
+    short_hash,
+)
 from rotator.core.keys.model import IssuedKey, KeyLimit, get_limit_period_start
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.core.target import LimitReset
@@ -26,7 +32,6 @@ from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
 _MAX_TARGETS_IN_MESSAGE = 3
-_SHORT_HASH_CHARS = 12
 
 _LIMIT_ADVICE = "use `rotator add --name {target} --limit AMOUNT`"
 _CUSTOMER_LIMIT_ADVICE = "use `rotator customer set` with --limit or --plan"
@@ -316,9 +321,7 @@ def select_entry(
 
 def _format_keys(entries: Iterable[KeyListEntry]) -> str:
     keys = (entry.key for entry in entries)
-    return format_names(
-        [f"{key.hash[:_SHORT_HASH_CHARS]} {quote_untrusted(key.name)}" for key in keys]
-    )
+    return format_names([f"{short_hash(key.hash)} {quote_untrusted(key.name)}" for key in keys])
 
 
 def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:
@@ -327,11 +330,11 @@ def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:
     That includes an old key, another installation's key, and every key while a target is
     unreadable. `mode` only selects the advice in the message.
     """
-    owner, short_hash = owners.find_owner(key), key.hash[:_SHORT_HASH_CHARS]
+    owner = owners.find_owner(key)
     advice = _ADVICE_FOR_MANAGED_KEYS.get((mode, owner.role), "")
     if mode is Mode.KEYS_LIMIT and "/" in (owner.target or ""):
         advice = _CUSTOMER_LIMIT_ADVICE
-    next_step = advice.format(target=owner.target, key=short_hash)
+    next_step = advice.format(target=owner.target, key=short_hash(key.hash))
     if owner.role is KeyRole.SERVED:
         cause = f"{owner.target} serves it: {next_step}"
     elif owner.role is KeyRole.OLD:
@@ -346,4 +349,4 @@ def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:
         cause = f"{names} could not be read, and may use the key"
     else:
         return
-    raise KeyInUseError(f"{short_hash} was not changed: {cause}")
+    raise KeyInUseError(f"{short_hash(key.hash)} was not changed: {cause}")

@@ -22,7 +22,7 @@ from rotator.config.editor import (
 )
 from rotator.config.generator import DEFAULT_FIELD
 from rotator.config.targets import HookTable
-from rotator.core.formatting import format_names, iter_numbered_names
+from rotator.core.formatting import format_names, iter_numbered_names, short_hash
 from rotator.core.keys.discovery import slugify
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
@@ -281,7 +281,7 @@ def _plan_push_target(given: PlanInput) -> TargetPlan:
     key = _find_replaced_key(inventory, prefix)
     if (ledger and list_application_keys(ledger)) or not plan.creates_key:
         raise ChangeRefusedError(
-            f"cannot replace the key {key.hash[:12]}: {name} has a key already, and only a first "
+            f"cannot replace the key {short_hash(key.hash)}: {name} has a key already, and only a first "
             "key can replace another. Choose another --name, or omit --replaces"
         )
     return replace(plan, replaced_key=key.hash, key=key)
@@ -310,7 +310,7 @@ def _find_replaced_key(inventory: Inventory, prefix: str) -> IssuedKey:
         problem = inventory.find_import_problem(key, must_work=False)
     if problem:
         raise ChangeRefusedError(
-            f"cannot replace the key {key.hash[:12]}, because {format_key_problem(problem)}"
+            f"cannot replace the key {short_hash(key.hash)}, because {format_key_problem(problem)}"
         )
     return key
 

@@ -8,7 +8,7 @@ from datetime import datetime
 
 from rotator.core.customers.group import Group, sibling_target_names
 from rotator.core.customers.roster import Roster
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason
 from rotator.core.keys.owner import KeyOwners, KeyRole
 from rotator.core.model.expiry import compute_renewal_time
@@ -142,7 +142,7 @@ def _find_refusal(
     if not is_adopted and has_other_key(snapshot, key_hash):
         return (
             f"the customer already has another key at {target.secret.path}, which is never "
-            f"overwritten. Clear the cell, and run `rotator keys disable {key_hash[:12]}` once the "
+            f"overwritten. Clear the cell, and run `rotator keys disable {short_hash(key_hash)}` once the "
             "key in this row is no longer used"
         )
     if target.access is AccessState.ACTIVE and find_invalid_reason(key, snapshot.latest_now):

@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from rotator.core.formatting import short_hash
 from rotator.secret import API_KEY_PATTERN, LENIENT_API_KEY_PATTERN, Secret
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.leak_response.decoding import (
@@ -70,7 +71,7 @@ class KeyCandidate:
     def label(self) -> str:
         """The key masked as OpenRouter and scanners show it, or else the start of its hash."""
         if self.secret is None:
-            return self.hash[:12]
+            return short_hash(self.hash)
         text = self.secret.reveal()
         return f"{text[:12]}...{text[-4:] if len(text) > _SUFFIX_SHOWN_ABOVE_LENGTH else ''}"
 

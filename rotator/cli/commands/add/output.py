@@ -12,12 +12,13 @@ from rotator.cli.common.outcome_output import (
 )
 from rotator.cli.common.preview import Row, describe_key, print_rows
 from rotator.cli.common.target_format import shorten_hook_failure
-from rotator.cli.output import echo, print_failure, short_hash, terminal_width, warn
+from rotator.cli.output import echo, print_failure, terminal_width, warn
 from rotator.core.formatting import (
     format_limit,
     format_time_ago,
     format_time_until,
     pluralize,
+    short_hash,
 )
 from rotator.core.keys.model import IssuedKey
 from rotator.core.model.outcome import Outcome

@@ -16,14 +16,7 @@ import click
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.outcome_output import outcomes_exit_code
 from rotator.cli.common.session import interruptible_caller, is_confirmed
-from rotator.cli.output import (
-    echo,
-    print_failure,
-    print_json,
-    print_terminal_hint,
-    short_hash,
-    warn,
-)
+from rotator.cli.output import echo, print_failure, print_json, print_terminal_hint, warn
 from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.customers.scheduled_settings import format_upcoming_changes, is_schedule
@@ -34,6 +27,7 @@ from rotator.core.formatting import (
     format_limit,
     format_names,
     format_utc_day,
+    short_hash,
 )
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason

@@ -12,7 +12,8 @@ from rotator.cli.commands.leaked.input_reader import discard_late_input
 from rotator.cli.commands.leaked.report import print_stop_result
 from rotator.cli.common.outcome_output import print_deliveries
 from rotator.cli.common.session import interruptible_prompt
-from rotator.cli.output import echo, escape_controls, print_failure, short_hash, warn, wrap_prompt
+from rotator.cli.output import echo, escape_controls, print_failure, warn, wrap_prompt
+from rotator.core.formatting import short_hash
 from rotator.core.keys.leak_response import LeakAssessment, describe_leak
 from rotator.core.model.outcome import Outcome
 from rotator.services.common.errors import CancelledError
