@@ -10,6 +10,7 @@ from typing import Any
 
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.keys.owner import KeyOwner, KeyRole
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.redaction import mask_keys
 
 MAX_RECORDED_KEYS = 20
@@ -141,4 +142,4 @@ def _decode_key(fields: Mapping[str, Any]) -> RecordedKey:
 
 
 def _decode_time(text: str) -> datetime:
-    return datetime.fromisoformat(text).astimezone(UTC)
+    return parse_timestamp(text).astimezone(UTC)

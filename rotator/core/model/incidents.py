@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.target import Target
 
 INCIDENTS_DOCUMENT = "spend/incidents"
@@ -94,7 +95,7 @@ def decode_incidents(document: Mapping[str, Any] | None) -> tuple[Incident, ...]
             Incident(
                 str(entry["target"]),
                 str(entry["secret"]),
-                datetime.fromisoformat(entry["at"]).astimezone(UTC),
+                parse_timestamp(entry["at"]).astimezone(UTC),
                 str(entry["detail"]),
             )
             for entry in (document or {}).get("incidents", ())

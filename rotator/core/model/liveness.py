@@ -9,6 +9,7 @@ from typing import Any
 
 from rotator.core.formatting import format_time_ago, format_timestamp
 from rotator.core.model.run_history import RunHistory
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.errors import Problem
 
 LIVENESS_INTERVAL = timedelta(minutes=5)
@@ -165,10 +166,10 @@ class LastRun:
         at = document["at"]
         next_at = document["next_at"]
         return cls(
-            datetime.fromisoformat(at),
+            parse_timestamp(at),
             str(document["host"]),
             document["records"] is True,
-            datetime.fromisoformat(next_at) if next_at is not None else None,
+            parse_timestamp(next_at) if next_at is not None else None,
             str(document.get("rules", "")),
             RunHistory.from_json(document["history"]) if "history" in document else RunHistory(),
             document.get("needs_restart") is True,

@@ -14,6 +14,7 @@ from itertools import combinations, pairwise
 from typing import Any
 
 from rotator.core.formatting import format_timestamp
+from rotator.core.scheduling.timestamps import parse_timestamp
 
 DEFAULT_RUN_INTERVAL = timedelta(minutes=15)
 """The interval of the schedule that `rotator service install` writes, and of the manual's examples."""
@@ -74,6 +75,6 @@ class RunHistory:
         """
         resumed_at = document["resumed_at"]
         return cls(
-            tuple(map(datetime.fromisoformat, document["times"])),
-            datetime.fromisoformat(resumed_at) if resumed_at is not None else None,
+            tuple(map(parse_timestamp, document["times"])),
+            parse_timestamp(resumed_at) if resumed_at is not None else None,
         )

@@ -13,6 +13,7 @@ from typing import Any, Literal
 from rotator.core.formatting import format_timestamp
 from rotator.core.keys.model import RESET_LAG, SpendCounters, get_limit_period_start
 from rotator.core.ledger.model import Ledger, SpendingReading
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.spending.usage_codec import pack_reading, round_reading, unpack_reading
 
 PeriodLength = Literal["weekly", "monthly"]
@@ -92,7 +93,7 @@ class PeriodUsage:
             str(name): SpendAmount(*map(float, amounts[:2]))
             for name, amounts in document["targets"].items()
         }
-        started_at, ended_at = (datetime.fromisoformat(document[name]) for name in ("from", "to"))
+        started_at, ended_at = (parse_timestamp(document[name]) for name in ("from", "to"))
         unmanaged = SpendAmount(*map(float, document.get("others", ())[:2]))
         return cls(
             started_at, ended_at, targets, unmanaged, frozenset(document.get("at_least", ()))
@@ -131,7 +132,7 @@ class Allowance:
     def from_json(cls, document: Mapping[str, Any]) -> Allowance:
         """Decode the output of `to_json`. Raises ValueError, TypeError or KeyError if invalid."""
         until = document["until"]
-        resets_at = datetime.fromisoformat(until) if until is not None else None
+        resets_at = parse_timestamp(until) if until is not None else None
         return cls(float(document["spent"]), float(document["limit"]), resets_at)
 
 
@@ -324,7 +325,7 @@ class UsageSnapshot:
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> UsageSnapshot:
         """Decode the output of `to_json`. Raises ValueError, TypeError or KeyError if invalid."""
-        at = datetime.fromisoformat(document["at"])
+        at = parse_timestamp(document["at"])
         allowances = document.get("allowances", {})
         keys = document.get("keys", {})
         return cls(

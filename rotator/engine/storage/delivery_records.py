@@ -16,6 +16,7 @@ from rotator.core.model.application_files import (
 )
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.unused_key import check_unused_key, compute_use_history
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.storage.documents import StoredDocument
@@ -142,7 +143,7 @@ def _decode(document: Mapping[str, Any] | None) -> DeliveryRecord:
         attempts = DeliveryAttempts(
             str(fields["attempted_publication"]),
             int(fields["attempt_count"]),
-            None if last_at is None else datetime.fromisoformat(last_at).astimezone(UTC),
+            None if last_at is None else parse_timestamp(last_at).astimezone(UTC),
             frozenset(strings("hooks_failed")),
             frozenset(strings("files_repaired")),
         )
@@ -151,7 +152,7 @@ def _decode(document: Mapping[str, Any] | None) -> DeliveryRecord:
         uses = UseHistory(
             str(fields["used_key"]),
             float(fields["used_key_spent"]),
-            tuple(datetime.fromisoformat(time).astimezone(UTC) for time in strings("used_at")),
+            tuple(parse_timestamp(time).astimezone(UTC) for time in strings("used_at")),
             fields["unused_reported"] is True,
         )
     overwritten = str(fields.get("overwritten", ""))

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from rotator.core.model.health import Evidence, Health, assess_health
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.engine.context import Context
 from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
@@ -40,7 +41,7 @@ def _decode(document: Mapping[str, Any] | None) -> _HealthRecord:
     try:
         since = {name: float(start) for name, start in document["failing_since"]}
         keys = {
-            datetime.fromisoformat(expiry): datetime.fromisoformat(start) if start else None
+            parse_timestamp(expiry): parse_timestamp(start) if start else None
             for expiry, start in document["management_keys"]
         }
         return _HealthRecord(since, keys)

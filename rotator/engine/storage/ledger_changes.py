@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Any
 
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
@@ -80,12 +81,9 @@ def _decode_index(document: Mapping[str, Any] | None) -> LedgerChanges:
     """
     try:
         targets = (document or {})["targets"]
-        entries = {name: datetime.fromisoformat(changed_at) for name, changed_at in targets.items()}
+        return {name: parse_timestamp(changed_at) for name, changed_at in targets.items()}
     except (KeyError, TypeError, ValueError, AttributeError):
         return {}
-    return {
-        name: changed_at for name, changed_at in entries.items() if changed_at.tzinfo is not None
-    }
 
 
 _INDEX = StoredDocument(CHANGE_INDEX_DOCUMENT, "changed", _decode_index, _encode_index)

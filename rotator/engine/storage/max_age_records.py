@@ -17,6 +17,7 @@ from typing import Any
 from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import ServedKey
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.storage.documents import StoredDocument
@@ -38,7 +39,7 @@ def observe_max_age_record(context: Context, snapshot: Snapshot) -> Snapshot:
         if document["schedule"] == schedule:
             return replace(
                 snapshot,
-                age_noticed_at=datetime.fromisoformat(document["noticed_at"]).astimezone(UTC),
+                age_noticed_at=parse_timestamp(document["noticed_at"]).astimezone(UTC),
                 is_max_age_postponed=document["postponed"] is True,
             )
     return snapshot

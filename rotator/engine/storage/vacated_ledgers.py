@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC
 from typing import Any
 
 from rotator.core.model.snapshot import ObservedLedger
 from rotator.core.rules.renames import VacateLedger
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.target import parse_customer_ref
 from rotator.engine.context import Context
 from rotator.engine.storage.documents import StoredDocument
@@ -53,7 +54,7 @@ def apply_vacated(context: Context, name: str, observed: ObservedLedger) -> Obse
     is_renamed = not index.find_target(name) and bool(index.find_target_by_secret(ledger.secret))
     with suppress(KeyError, TypeError, ValueError):
         entry = _read_entries(context, refresh=is_renamed)[name]
-        edit = VacateLedger(datetime.fromisoformat(entry["inherited_at"]).astimezone(UTC))
+        edit = VacateLedger(parse_timestamp(entry["inherited_at"]).astimezone(UTC))
         # Version numbers restart if a ledger is deleted and created again.
         if entry["version"] == observed.version and ledger.first_seen < edit.inherited_at:
             # Without a deletion time, the planner does not try to keep the ledger from expiring.
