@@ -216,7 +216,7 @@ def _render_existing_limit(key: IssuedKey, *, is_group: bool) -> Iterator[str]:
     # A key that rotator created has only the part of a lifetime limit that earlier keys left
     # unspent, so the key does not reveal the total.
     amount = "TOTAL" if is_remainder else str(key.limit)
-    byok = ", include_byok_in_limit = true" * key.include_byok_in_limit
+    byok = ", include_byok_in_limit = true" if key.include_byok_in_limit else ""
     setting = f"key = {{ limit = {amount}, limit_reset = {render_string(key.limit_reset or NEVER_RESETS)}{byok} }}"
     if is_group and key.limit_reset is not None:
         yield setting

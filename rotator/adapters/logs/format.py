@@ -106,7 +106,8 @@ def _render_sentence(_: WrappedLogger, __: str, event: EventDict) -> str:
         for name, value in event.items()
         if name not in {"timestamp", "level", "logger", "job"} and str(value) not in message
     )
-    return "\n".join((f"rotator: {message}" + f" ({details})" * bool(details), *tracebacks))
+    line = f"rotator: {message} ({details})" if details else f"rotator: {message}"
+    return "\n".join((line, *tracebacks))
 
 
 def _escape_for_console(_: WrappedLogger, __: str, event: EventDict) -> EventDict:

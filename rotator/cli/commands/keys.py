@@ -245,7 +245,10 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
     has_several_workspaces = len({entry.workspace for entry in entries}) > 1
     has_owners = any(entry.owner is not None for entry in entries)
     header = ["KEY", "NAME", "AGE", "LAST USE", "THIS MONTH", "LIMIT", "CAN STILL SPEND"]
-    header += ["WORKSPACE"] * has_several_workspaces + ["OWNER"] * has_owners
+    if has_several_workspaces:
+        header.append("WORKSPACE")
+    if has_owners:
+        header.append("OWNER")
     lines = []
     for entry in shown_entries:
         key = entry.key
@@ -263,11 +266,11 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
             "none" if key.limit is None else format_limit(key.limit, key.limit_reset),
             remaining if entry.state == "works" else entry.state,
         ]
-        lines.append(
-            line
-            + [entry.workspace] * has_several_workspaces
-            + [describe_owner(entry.owner)] * has_owners
-        )
+        if has_several_workspaces:
+            line.append(entry.workspace)
+        if has_owners:
+            line.append(describe_owner(entry.owner))
+        lines.append(line)
     # A target says more about a key than the long name that rotator generated for it.
     detail_columns = ("WORKSPACE", "NAME") if has_owners else ("WORKSPACE",)
     print_table(

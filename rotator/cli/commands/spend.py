@@ -272,11 +272,13 @@ def _print_unmanaged_keys(rows: list[UnmanagedKey], *, show_all: bool) -> None:
     shown = rows if show_all or not is_terminal() else rows[:_MAX_KEYS_ON_TERMINAL]
     has_byok = any(row.key.byok.monthly for row in shown)
     header = ["UNMANAGED KEY", "NAME", "TODAY", "THIS MONTH"]
-    header += ["BYOK"] * has_byok + ["LIMIT", "OF LIMIT"]
+    header += ["BYOK", "LIMIT", "OF LIMIT"] if has_byok else ["LIMIT", "OF LIMIT"]
     lines = []
     for row in shown:
         key = row.key
-        amounts = [key.credits.daily, key.credits.monthly] + [key.byok.monthly] * has_byok
+        amounts = [key.credits.daily, key.credits.monthly]
+        if has_byok:
+            amounts.append(key.byok.monthly)
         name = f"{key.name} (counted for {row.former_target})" if row.former_target else key.name
         limit = "none" if key.limit is None else format_limit(key.limit, key.limit_reset)
         share = "-" if row.limit_share is None else f"{row.limit_share:.0%}"
@@ -293,14 +295,19 @@ def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool
     has_byok = any(row.spent.byok for row in rows)
     header = [by.upper()]
     header += ["SPENT"] if report.end is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]
-    header += ["BYOK"] * has_byok
+    if has_byok:
+        header.append("BYOK")
     has_limits = any(row.limit_share is not None for row in rows)
-    header += ["OF LIMIT"] * has_limits
+    if has_limits:
+        header.append("OF LIMIT")
     lines = []
     for row in rows:
         cells = [format_money(row.today), format_money(row.this_week)] if report.end is None else []
-        cells += [format_money(row.spent.credits), *[format_money(row.spent.byok)] * has_byok]
-        cells += ["-" if row.limit_share is None else f"{row.limit_share:.0%}"] * has_limits
+        cells.append(format_money(row.spent.credits))
+        if has_byok:
+            cells.append(format_money(row.spent.byok))
+        if has_limits:
+            cells.append("-" if row.limit_share is None else f"{row.limit_share:.0%}")
         lines.append([row.name, *cells])
     if lines:
         print_table(header, lines, flexible_column=0, right_aligned=range(1, len(header)))

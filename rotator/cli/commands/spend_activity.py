@@ -185,7 +185,9 @@ def _list_caveats(report: ActivityReport) -> list[str]:
 
 def _print_lines(lines: Sequence[_Line], by: str) -> None:
     """Print the table. On a terminal, bars of the credits take the columns that are left."""
-    header = [by.upper(), "SPENT", *["BYOK"] * any(line.spent.byok for line in lines)]
+    header = [by.upper(), "SPENT"]
+    if any(line.spent.byok for line in lines):
+        header.append("BYOK")
     rows = [
         [line.name, *(_format_amount(amount, line) for amount in line.amounts)][: len(header)]
         for line in lines

@@ -27,7 +27,8 @@ def print_rows(rows: Iterable[Row]) -> None:
 def describe_key(key: IssuedKey) -> str:
     """Return a key's short hash, name and limit."""
     limit = "no limit" if key.limit is None else format_limit(key.limit, key.limit_reset)
-    return f"{short_hash(key.hash)} {quote_untrusted(key.name)}" + f", {limit}" * key.limits_known
+    name = f"{short_hash(key.hash)} {quote_untrusted(key.name)}"
+    return f"{name}, {limit}" if key.limits_known else name
 
 
 def require_confirmation(interrupt: InterruptFlag, *, yes: bool) -> None:

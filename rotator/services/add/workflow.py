@@ -391,7 +391,8 @@ def _store_key(context: Context, plan: TargetPlan, key: Secret) -> None:
     fields = current.fields or SecretFields({})
     value = fields.get_secret(plan.secret.field)
     keys = value.extract_keys() if value is not None else ()
-    if [stored.sha256() for stored in keys] != [plan.displaced_key] * bool(plan.displaced_key):
+    expected = [plan.displaced_key] if plan.displaced_key else []
+    if [stored.sha256() for stored in keys] != expected:
         raise TransientError(STORE, f"write {plan.secret.path}", "it has changed in the meantime")
     context.secrets.write(
         plan.secret.path, fields.with_key(plan.secret.field, key), current.version

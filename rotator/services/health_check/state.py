@@ -42,11 +42,8 @@ def check_customers(runtime: Runtime) -> Iterator[CheckResult]:
         for customer_list in runtime.customers.customer_lists()
         if not customer_list.version
     ]
-    yield CheckResult(
-        "customers",
-        True,
-        f"{count} found{f'; {format_names(missing_lists)} does not exist yet' * bool(missing_lists)}",
-    )
+    missing = f"; {format_names(missing_lists)} does not exist yet" if missing_lists else ""
+    yield CheckResult("customers", True, f"{count} found{missing}")
     for customer_list in runtime.customers.customer_lists():
         # The check's own name already says "customers".
         group_name = customer_list.group.name
