@@ -62,6 +62,7 @@ def printed_fields(stand: Stand) -> dict[str, set[str]]:
     monitor_unmanaged_keys(stand)
     record_fields("spend")
     record_fields("keys", "--older-than", "0s", "--since", "1d")
+    record_fields("keys", "--older-than", "0s", "--since", "1d", "--daily")
     revoked = stand.value()
     leaked = stand.run("leaked", "--yes", "--json", given=revoked)
     stand.put(revoked)  # an incident, which the next run repairs
