@@ -17,6 +17,7 @@ from hypothesis import settings
 
 from rotator.adapters.clock import SystemClock
 from rotator.sandbox.server import Sandbox
+from rotator.services.common import connection
 from tests.compatibility.history import unpack
 from tests.support import tiers
 from tests.support.clock import FIXED_DATE, shift_system_clock
@@ -127,6 +128,13 @@ def _private_default_config(
     folder = tmp_path_factory.getbasetemp() / f"xdg-{uuid.uuid4().hex}"
     monkeypatch.setenv("XDG_CONFIG_HOME", str(folder))
     monkeypatch.setenv("XDG_STATE_HOME", f"{folder}-state")
+
+
+@pytest.fixture(autouse=True)
+def _patient_emergencies(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a command such as `leaked` from taking a stall of the machine for a store's outage."""
+    if request.node.get_closest_marker("emergency_timeout") is None:
+        monkeypatch.setattr(connection, "_SHORT_VAULT_TIMEOUT", timedelta(seconds=30))
 
 
 @pytest.fixture(autouse=True)

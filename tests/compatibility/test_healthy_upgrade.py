@@ -14,7 +14,7 @@ from tests.compatibility.stages import Program
 from tests.support.customers import GROUP
 from tests.support.loopback import Receiver
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import FIELD, PATIENT, eventually
+from tests.support.stand import FIELD, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +45,7 @@ class Installation:
         }
         names = ("billing-api", "search", "legacy")
         more = f"{NOTIFY}{GROUP}max_limit = 100\n"
-        text = stand.write(names, vault=admin.url, more=more, **PATIENT).read_text()
+        text = stand.write(names, vault=admin.url, more=more).read_text()
         stand.path.write_text(re.sub(r"(?m)^auth = .*", APPROLE, text))
         admin.secrets.kv.v2.create_or_update_secret("customers", {"ann": {}, "bob": {"limit": 5}})
         stand.make_key("unmanaged")

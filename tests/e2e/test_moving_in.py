@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.customers import GROUP, PLANS, key_of
 from tests.support.existing_keys import IMPORT, hash_of, make_key, run
-from tests.support.stand import PATIENT, eventually
+from tests.support.stand import eventually
 from tests.support.tiers import FULL
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("fixed_date")]
@@ -61,7 +61,7 @@ def send_requests(url, keys, stop) -> Counter:
 
 @pytest.mark.timeout(900)
 def test_no_request_fails_and_no_key_is_created_although_the_import_is_killed(stand):
-    stand.write([], daemon='watch = "1s"', more=GROUP + PLANS, **PATIENT)
+    stand.write([], daemon='watch = "1s"', more=GROUP + PLANS)
     stand.path.write_text(stand.path.read_text().replace('min_age = "10ms"', ""))  # the default
     stand.times.shift = timedelta(days=-400)  # Every key is overdue.
     keys = {f"c{number}": make_key(stand) for number in range(CUSTOMERS)}

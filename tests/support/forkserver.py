@@ -26,6 +26,7 @@ from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import IO
 
+from rotator.services.common import connection
 from tests.support.clock import shift_system_clock
 
 _CONTEXT = multiprocessing.get_context("forkserver")
@@ -88,6 +89,11 @@ class ForkedCommand:
             child_ends = (child_input, *map(os.dup, output))
         # multiprocessing passes a file descriptor to a child if it is wrapped in a Connection.
         streams = [Connection(end) for end in child_ends]
+        # The child gets the timeout that conftest.py has chosen for this test.
+        prelude = (
+            "import datetime, rotator.services.common.connection as connection\n"
+            f"connection._SHORT_VAULT_TIMEOUT = {connection._SHORT_VAULT_TIMEOUT!r}\n{prelude}"
+        )
         self._process = _CONTEXT.Process(
             target=_run,
             args=(self.args, dict(environment), cwd, streams, prelude, clock_offset),

@@ -90,9 +90,6 @@ drain = { quiet_for = "10ms", deadline = "10ms", then = "keep" }
 """
 """A policy under which an old key reaches its drain deadline almost immediately, and is blocked."""
 
-PATIENT = {"timeout": "30s", "claim_timeout": "2m"}
-"""Settings for a test that holds a request with a fault, which must not time out in the meantime."""
-
 
 class ShiftedClock:
     """The sandbox's clock: the system time plus an adjustable `shift`."""

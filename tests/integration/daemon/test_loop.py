@@ -26,7 +26,7 @@ from tests.integration.daemon.harness import (
     wait_until_reconciled,
     wait_until_resynced,
 )
-from tests.support.stand import CALM, PATIENT, QUICK, Stand, eventually
+from tests.support.stand import CALM, QUICK, Stand, eventually
 
 EVERY_SECOND = """\
 every = "1s"
@@ -408,7 +408,7 @@ def test_a_management_key_in_vault_is_read_once_and_again_when_it_is_rejected(
 
 
 def test_shutdown_lets_a_rotation_in_progress_finish(stand: Stand) -> None:
-    stand.write(**PATIENT)
+    stand.write()
     fault = stand.sandbox.faults.add(
         Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
     )

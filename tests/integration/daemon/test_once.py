@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.stand import PATIENT, QUICK, Stand, eventually
+from tests.support.stand import QUICK, Stand, eventually
 
 
 def test_one_run_takes_every_target_as_far_as_possible(stand: Stand) -> None:
@@ -82,7 +82,7 @@ def test_audit_intents_left_open_by_a_crashed_process_are_resolved(stand: Stand)
 
 def test_shutdown_finishes_targets_in_progress_and_skips_the_others(stand: Stand) -> None:
     names = [f"t{number}" for number in range(12)]
-    stand.write(names, daemon='resync = "1h"\nworkers = 1', **PATIENT)
+    stand.write(names, daemon='resync = "1h"\nworkers = 1')
     fault = stand.sandbox.faults.add(
         Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
     )

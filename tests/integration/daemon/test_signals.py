@@ -15,7 +15,7 @@ import pytest
 from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
-from tests.support.stand import CALM, PATIENT, Stand, eventually
+from tests.support.stand import CALM, Stand, eventually
 
 MINTING = Fault(
     kind=FaultKind.LATENCY, api="openrouter", method="POST", path="/api/v1/keys", seconds=600
@@ -105,7 +105,7 @@ def test_sighup_and_sigusr1_do_not_kill_the_process_during_startup_or_shutdown(
 
 
 def test_sigterm_in_the_middle_of_a_rotation_finishes_it(stand: Stand) -> None:
-    stand.write(**PATIENT)
+    stand.write()
     fault = stand.sandbox.faults.add(MINTING)
     process = stand.start("run")
     eventually(lambda: stand.sandbox.faults.hits(fault), "a create is under way")
@@ -123,7 +123,7 @@ def test_sigterm_in_the_middle_of_a_rotation_finishes_it(stand: Stand) -> None:
 
 
 def test_a_shutdown_that_times_out_exits_with_an_error(stand: Stand) -> None:
-    stand.write(policy=CALM, shutdown_grace="300ms", **PATIENT)
+    stand.write(policy=CALM, shutdown_grace="300ms")
     fault = stand.sandbox.faults.add(MINTING)
     process = stand.start("run")
     eventually(lambda: stand.sandbox.faults.hits(fault), "a create is under way")
@@ -198,7 +198,7 @@ def test_a_stalled_log_reader_blocks_neither_work_nor_shutdown(
 
 
 def test_a_second_stop_signal_exits_immediately(stand: Stand) -> None:
-    stand.write(policy=CALM, **PATIENT)
+    stand.write(policy=CALM)
     fault = stand.sandbox.faults.add(MINTING)
     process = stand.start("run")
     eventually(lambda: stand.sandbox.faults.hits(fault), "a create is under way")

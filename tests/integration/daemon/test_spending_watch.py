@@ -12,7 +12,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter.records import key_hash
 from tests.integration.daemon.harness import ShiftedClock, running, wait_until_resynced, web_views
 from tests.integration.daemon.http_server import table
-from tests.support.stand import PATIENT, eventually
+from tests.support.stand import eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 
@@ -46,7 +46,7 @@ def read_page(daemon):
 
 @contextmanager
 def resynced(stand, http):
-    stand.write(more=http, **PATIENT)
+    stand.write(more=http)
     with running(stand, ShiftedClock()) as daemon:
         wait_until_resynced(daemon)
         yield daemon
@@ -108,7 +108,7 @@ def test_a_hanging_request_delays_no_rotation(stand):
 
 
 def monitor_only(stand, http):
-    stand.write((), more=http, **PATIENT)
+    stand.write((), more=http)
     setting = "[openrouter]\nwarn_unmanaged_keys = true\n"
     stand.path.write_text(stand.path.read_text().replace("[openrouter]\n", setting))
     return running(stand, ShiftedClock())

@@ -15,7 +15,7 @@ from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.server import MAX_CONNECTIONS, open_listener, run_server_thread
 from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.support.fakes.clock import FakeClock
-from tests.support.stand import CALM, PATIENT, eventually
+from tests.support.stand import CALM, eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 
@@ -86,7 +86,7 @@ def start(stand, monkeypatch):
 
     @contextmanager
     def start_daemon(settings=""):
-        stand.write([], policy=CALM, more=GROUP.format(settings=settings), **PATIENT)
+        stand.write([], policy=CALM, more=GROUP.format(settings=settings))
         with running(stand) as daemon, open_listener("127.0.0.1", 0) as listener:
             wait_until_resynced(daemon)
             state = daemon.state

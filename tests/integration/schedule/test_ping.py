@@ -102,7 +102,8 @@ class ScriptedSwitch(Receiver):
 def test_a_response_that_trickles_in_does_not_extend_the_timeout(monkeypatch) -> None:
     monkeypatch.setattr(notify, "_PING_TIMEOUT_SECONDS", 0.3)
     with ScriptedSwitch(drip(b"HTTP/1.1 200 OK\r\nName: ", b"x")) as server:
-        assert "no response within" in notify.send_ping(lambda: Secret(server.url()))
+        # After a stall, the timeout of one read can expire first. Its message differs.
+        assert " within 0" in notify.send_ping(lambda: Secret(server.url()))
     for thread in threading.enumerate():
         if thread.name == "ping request":
             thread.join(10)

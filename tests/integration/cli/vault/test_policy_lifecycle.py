@@ -15,7 +15,7 @@ import pytest
 from tests.support.markdown import blocks
 from tests.support.paths import EXECUTABLE
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import FIELD, PATIENT, QUICK, Stand, eventually
+from tests.support.stand import FIELD, QUICK, Stand, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -83,7 +83,7 @@ def operator(stand: Stand, vault_binary: Path) -> Iterator[Operator]:
     (recipe,) = (text for text in blocks("sh", "security") if "secret_id_ttl=" in text)
     with VaultServer(vault_binary) as server:
         operator = Operator(stand, server)
-        text = stand.write(policy=QUICK, vault=server.address, **PATIENT).read_text()
+        text = stand.write(policy=QUICK, vault=server.address).read_text()
         auth = auth.replace("/etc/rotator", str(stand.folder))
         stand.path.write_text(re.sub(r"(?m)^auth = .*\n", auth, text))
         environment = {
