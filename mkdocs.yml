@@ -5,34 +5,34 @@ repo_url: !ENV [REPOSITORY_URL, "https://github.com/OWNER/rotator"]
 edit_uri: ""
 
 nav:
-  - Get started:
-      - Overview: index.md
+  - Overview: index.md
+  - Guide:
       - Quickstart: quickstart.md
       - Use the key in your application: applications.md
-  - Install:
+      - Monitoring and notifications: monitoring.md
+      - Change, move, rename or remove: changes.md
+      - Revoke a leaked key: leaked-key.md
+      - Back up and restore: backup.md
+      - Troubleshooting: runbook.md
+      - Uninstall: uninstall.md
+  - Vault and servers:
+      - Use Vault: vault.md
       - Run on a schedule: schedule.md
       - Install the hardened service: install-systemd.md
       - Deliver keys under the hardened service: delivery.md
       - Install in a container: install-container.md
-      - Upgrade: upgrade.md
-      - Uninstall: uninstall.md
-      - Use Vault: vault.md
       - Install on Kubernetes: install-kubernetes.md
-  - Operate:
-      - Change, move, rename or remove: changes.md
       - Operations: operations.md
-      - Monitoring and notifications: monitoring.md
-      - Revoke a leaked key: leaked-key.md
+      - Security and permissions: security.md
+      - Upgrade: upgrade.md
+  - Customers and spending:
       - Spending: spending.md
-      - Compliance: compliance.md
-      - Back up and restore: backup.md
-  - Customers:
       - Give each customer a key: customers.md
       - Customer sign-up: customer-signup.md
-  - Understand and fix:
-      - How it works, and guarantees: rotation.md
-      - Troubleshooting: runbook.md
+      - Customer rules: customer-rules.md
+      - Compliance: compliance.md
   - Reference:
+      - How it works, and guarantees: rotation.md
       - Commands: cli.md
       - Configuration: configuration.md
       - Exit codes and JSON: json.md
@@ -40,12 +40,10 @@ nav:
       - Audit trail: audit.md
       - Reason codes: reasons.md
       - Limits: limits.md
-      - Security and permissions: security.md
       - Self-test: selftest.md
       - Old keys and out-of-band changes: old-keys.md
       - Guardrails: guardrails.md
       - The embedded store: embedded-store.md
-      - Customer rules: customer-rules.md
       - Glossary: glossary.md
 
 theme:

@@ -5,16 +5,28 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from itertools import chain
 
 from rotator.resources import find_shipped_file
 
-_READING_ORDER = (
-    *("index", "quickstart", "applications", "schedule", "install-systemd", "delivery"),
-    *("install-container", "upgrade", "uninstall", "vault", "install-kubernetes", "changes"),
-    *("operations", "monitoring", "leaked-key", "spending", "compliance", "backup", "customers"),
-    *("customer-signup", "rotation", "runbook"),
-)
-"""The pages of the guide, as in the site's navigation. All other pages are reference."""
+_PARTS: Mapping[str, tuple[str, ...]] = {
+    "Guide": (
+        *("quickstart", "applications", "monitoring", "changes", "leaked-key", "backup"),
+        *("runbook", "uninstall"),
+    ),
+    "Vault and servers": (
+        *("vault", "schedule", "install-systemd", "delivery", "install-container"),
+        *("install-kubernetes", "operations", "security", "upgrade"),
+    ),
+    "Customers and spending": (
+        *("spending", "customers", "customer-signup", "customer-rules", "compliance"),
+    ),
+    "Reference": (
+        *("rotation", "cli", "configuration", "json", "metrics", "audit", "reasons", "limits"),
+        *("selftest", "old-keys", "guardrails", "embedded-store", "glossary"),
+    ),
+}
+"""The parts of the manual with their pages, as in the overview and the site's navigation."""
 
 PAGE_ALIASES: Mapping[str, tuple[str, str]] = {
     "consumers": ("vault", "read-the-key-from-vault"),
@@ -38,15 +50,17 @@ SECTION_ALIASES: Mapping[str, str] = {
     "customers": "plans-limits-and-states",
     "delivery": "delivery-rules",
     "leaked-keys": "rules-for-leaked-keys",
+    "next-steps": "guide",
     "notifications": "when-notifications-are-sent",
     "remove-the-state": "remove-the-schedule-and-the-state",
     "show-compliance-with-a-90-day-rule": "compliance",
     "spending-readings": "when-an-old-key-counts-as-unused",
     "stop-rotator": "stop-the-daemon",
     "the-hardened-service": "restrictions-of-the-service",
+    "try-the-quickstart-in-the-sandbox": "without-an-account",
     "what-rotator-reports": "when-notifications-are-sent",
 }
-"""Anchors of sections that 0.6.0 or 0.7.0 had, with the anchors that replace them."""
+"""Anchors of sections that 0.6.0 to 0.8.0 had, with the anchors that replace them."""
 
 _HEADING = re.compile(r"(#{1,6}) +(.+)")
 _COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)
@@ -84,6 +98,11 @@ class Page:
         """The first heading, or the page's name if there is no heading."""
         return next((section.title for section in self.sections()), self.name)
 
+    @property
+    def part(self) -> str:
+        """The title of the part of the manual that has this page, or "" for the overview."""
+        return next((title for title, names in _PARTS.items() if self.name in names), "")
+
     def sections(self) -> Iterator[Section]:
         """Yield a section for each heading outside code blocks. Skips text before the first one."""
         headings = []
@@ -109,11 +128,11 @@ class Page:
 
 
 def load_pages() -> dict[str, Page]:
-    """Return all pages by name: the guide in reading order, and then the reference by name."""
-    positions = {name: position for position, name in enumerate(_READING_ORDER)}
+    """Return all pages by name: the overview, and then each part in reading order."""
+    positions = {name: position for position, name in enumerate(chain(*_PARTS.values()))}
     files = sorted(
         find_shipped_file("docs").glob("*.md"),
-        key=lambda file: (positions.get(file.stem, len(positions)), file.stem),
+        key=lambda file: (positions.get(file.stem, -1), file.stem),
     )
     return {
         file.stem: Page(file.stem, _COMMENT_LINE.sub("", file.read_text("utf-8"))) for file in files

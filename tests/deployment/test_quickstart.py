@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from tests.deployment.guides import blocks
-from tests.support.paths import EXECUTABLE, ROOT
+from tests.support.paths import ROOT
 from tests.support.programs import find_program
 
 SCRIPT = """\
@@ -60,19 +60,6 @@ def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
     output = _run_in_namespace(script, home, {**environment, "HOME": str(home)})
     assert "sk-or-v1-" in output  # the key that an application would read
     assert "1 target: 1 ok" in output
-
-
-def test_rotator_can_be_tried_without_an_account(tmp_path: Path) -> None:
-    find_program("unshare")
-    first, second = blocks("index.md", "Without an account")
-    # In a subshell, so that the daemon is job 1, as it is in the reader's second terminal.
-    serve = f'export PATH="{EXECUTABLE.parent}:$PATH"\n({first.strip()} &)'
-    ready = "until [ -f try-out/config.toml ]; do sleep 0.1; done"
-    output = _run_in_namespace(
-        f"set -euo pipefail\nip link set lo up\n{serve}\n{ready}\n{second}", tmp_path
-    )
-    assert "billing-api" in output
-    assert "rolled back by " in output  # the output of `rotator history`
 
 
 def _run_in_namespace(

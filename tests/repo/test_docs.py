@@ -59,10 +59,9 @@ def test_each_link_leads_to_an_existing_file_and_heading(page: Path) -> None:
     assert broken == []
 
 
-def test_every_page_is_linked_from_the_readme_or_the_contributing_guide() -> None:
-    front = [ROOT / "README.md", ROOT / "CONTRIBUTING.md"]
-    linked = {link.partition("#")[0] for page in front for link in LINK.findall(prose(page))}
-    pages = {name_of(path) for path in PAGES if path.parent.name in ("docs", "contributing")}
+def test_every_page_for_contributors_is_linked_from_the_contributing_guide() -> None:
+    linked = {link.partition("#")[0] for link in LINK.findall(prose(ROOT / "CONTRIBUTING.md"))}
+    pages = {name_of(path) for path in PAGES if path.parent.name == "contributing"}
     assert pages - linked == set()
 
 

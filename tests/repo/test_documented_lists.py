@@ -120,13 +120,6 @@ def test_every_finding_of_audit_verify_is_listed() -> None:
     assert first_column(part("docs/audit.md", "| finding |")) == set(AuditFindingKind)
 
 
-def test_the_readme_lists_the_pages_in_the_order_of_the_site() -> None:
-    table = part("README.md", "## Documentation\n\n")
-    text = (ROOT / "mkdocs.yml").read_text(encoding="utf-8")
-    pages = re.findall(r": ([\w-]+\.md)$", text.partition("nav:")[2], re.MULTILINE)
-    assert re.findall(r"\]\(docs/([\w-]+\.md)\)", table) == pages
-
-
 @pytest.mark.parametrize(
     ("page", "folder"),
     [

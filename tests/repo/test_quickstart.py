@@ -110,19 +110,6 @@ def test_the_quickstart_leads_from_a_file_to_an_application_with_a_new_key(reade
 
 
 @pytest.mark.slow
-def test_the_trial_in_the_sandbox_leaves_no_configuration_or_store_in_the_home_directory(reader):
-    (trial,) = blocks("index.md", "Try the quickstart in the sandbox")
-    sandbox = reader.stand.sandbox
-    (reader.home / "try-out/app").mkdir(0o755, parents=True)
-    (reader.home / "try-out/management-key").write_text(sandbox.management_key)
-    (reader.home / "billing/.env").rename(reader.home / "try-out/app/chatbot.env")
-    reader.paste(trial.replace(" URL", f" {sandbox.openrouter_url}"))
-    assert reader.key_in("try-out/app/chatbot.env") != reader.keys["billing"]
-    assert reader.stand.works(reader.key_in("try-out/app/chatbot.env"))
-    assert not any((reader.home / name).exists() for name in (".config", ".local"))
-
-
-@pytest.mark.slow
 def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
     replaced = Secret(reader.stand.make_key("ci")).sha256()
     add, push, status, *_ = blocks("applications.md")

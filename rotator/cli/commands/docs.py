@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+
 import click
 
 from rotator.cli import exit_codes
@@ -60,11 +62,20 @@ def docs(*, words: tuple[str, ...], search: bool) -> int:
 
 
 def _print_contents() -> None:
-    """Print the name and title of each page of the manual."""
+    """Print the name and title of each page, grouped by the parts of the manual."""
     pages = load_pages()
     width = max(map(len, pages), default=0) + 2
-    for name, page in pages.items():
-        echo(f"{name:{width}}{page.title}", indent=width)
+    for part, part_pages in groupby(pages.values(), lambda page: page.part):
+        if part and is_terminal():
+            echo()
+            echo(f"{part}:")
+        for page in part_pages:
+            line = f"{page.name:{width}}{page.title}"
+            if is_terminal():
+                echo(f"  {line}", indent=width + 2)
+            else:
+                # A script expects every line to start with the name of a page.
+                echo(f"{line}  ({part})" if part else line)
     print_terminal_hint("Read a page with `rotator docs PAGE`, or use `--search WORD...`.")
 
 

@@ -7,12 +7,14 @@ from pathlib import Path
 
 import click
 import pytest
+import yaml
 from click.testing import CliRunner, Result
 
 from rotator.cli.app import cli
 from rotator.cli.commands import docs as docs_command
 from rotator.cli.common.markdown import render_markdown
 from rotator.services import manual
+from tests.support.markdown import part
 from tests.support.paths import ROOT
 
 BACKUP = """\
@@ -52,7 +54,11 @@ def docs(*arguments: str) -> Result:
 @pytest.mark.usefixtures("two_pages")
 class TestCommand:
     def test_pages_are_listed_with_their_titles(self) -> None:
-        assert docs().stdout == "index   Overview\nbackup  Back up the store\n"
+        assert docs().stdout == "index   Overview\nbackup  Back up the store  (Guide)\n"
+
+    def test_a_terminal_gets_a_heading_for_each_part(self, monkeypatch) -> None:
+        monkeypatch.setattr(docs_command, "is_terminal", lambda: True)
+        assert "Overview\n\nGuide:\n  backup " in docs().stdout
 
     @pytest.mark.parametrize("name", ["backup", "Backup", "docs/backup.md"])
     def test_a_pipe_gets_the_markdown_without_comments(self, name: str) -> None:
@@ -145,10 +151,29 @@ def test_a_search_for_a_common_question_lists_the_answer_first(query: str, page:
     } == {page}
 
 
-def test_the_guide_is_listed_in_the_order_of_the_site() -> None:
-    navigation = (ROOT / "mkdocs.yml").read_text("utf-8").partition("- Reference:")[0]
-    guide = re.findall(r": ([\w-]+)\.md$", navigation, re.MULTILINE)
-    assert list(manual.load_pages())[: len(guide)] == guide
+def test_the_readme_the_overview_the_site_and_the_command_show_the_same_parts() -> None:
+    overview, *pages = manual.load_pages().values()
+    listed = [(page.part, f"{page.name}.md") for page in pages]
+    _, *navigation = yaml.safe_load(part("mkdocs.yml", "\nnav:\n"))
+    assert listed == [
+        (title, *entry.values())
+        for group in navigation
+        for title, entries in group.items()
+        for entry in entries
+    ]
+    assert listed == [
+        (section.title, file)
+        for section in overview.sections()
+        for file in re.findall(r"\]\((.+\.md)\)", section.body)
+    ]
+    in_readme = re.findall(r"\[(.+?)\]", part("README.md", "## Documentation\n\n"))
+    assert in_readme == list(dict(listed))
+
+
+def test_each_page_of_the_guide_leads_to_the_next() -> None:
+    guide = [page for page in manual.load_pages().values() if page.part == "Guide"]
+    links = [re.findall(r"\*\*Next.+\((.+)\.md\)", page.text) for page in guide]
+    assert links == [*([page.name] for page in guide[1:]), []]
 
 
 PAGES_OF_0_5_0 = """
