@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from math import inf
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -14,7 +16,9 @@ from rotator.core.keys.model import get_limit_period_start
 from rotator.core.model.request import OperatorRequest
 from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET, format_period_name
 from rotator.core.target import AccessState, KeySettings, Target
+from rotator.engine.observation.key_listing import list_account_keys
 from rotator.engine.observation.key_watch import compute_budget_usages, poll_key_listing
+from rotator.engine.observation.observe import observe
 from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.import_key import import_key
 from rotator.engine.reconcile import reconcile
@@ -23,6 +27,9 @@ from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.engine.usage import collect_current_usage
 from rotator.sandbox.openrouter import key_hash
 from rotator.secret import Secret
+from rotator.services.remove import workflow
+from rotator.services.remove.keys import decide_keys
+from rotator.services.remove.plan import TargetRemoval
 from tests.unit.engine.customers.payment_shop import DAY, PRICES, Customer, PaymentShop
 from tests.unit.engine.harness import FIELD, POLICY, operation, target
 
@@ -158,7 +165,20 @@ class AuditedShop(PaymentShop):
         owner.is_managed = False
         if owner.customer:
             self.secret[owner.customer.name]["state"] = "ended"
+        else:
+            self.settle_keys(owner.application)
         self.write()
+
+    def settle_keys(self, application):
+        """Run the part of `rotator remove` that precedes its edit of the configuration."""
+        context = self.context
+        keys = list_account_keys(context, frozenset()).keys
+        snapshot = observe(context, application).snapshot
+        decisions = decide_keys(context, snapshot, keys, (), revoke=False)
+        removal = TargetRemoval(application.name, None, application, keys=decisions)
+        runtime = Mock(context=lambda: context, load_targets=lambda *_: (context, ()))
+        with patch.object(workflow, "open_runtime", return_value=nullcontext(runtime)):
+            workflow._settle_keys(None, removal, Mock(), revoke=False)
 
     def add_again(self, owner):
         owner.is_managed = True
