@@ -353,9 +353,24 @@ def collect_current_usage(
         *(name for name in spenders if name in undercounted or _has_spent_this_month(usage, name)),
     )
     spent = {name: usage.get_target_spending(name) for name in (*reported, UNMANAGED_KEYS_TARGET)}
-    return replace(
-        usage, targets=spent, allowances=_compute_allowances(snapshots, account)
-    ), missing
+
+    def with_peers(snapshot: Snapshot) -> Snapshot:
+        name = snapshot.target.name
+        # The stored usage stands in for the ledgers that were not requested.
+        unread = (
+            peer
+            for peer in (previous or usage).find_targets_sharing_key(name)
+            if peer not in ledgers
+        )
+        peers = frozenset(configured.keys() & {*usage.find_targets_sharing_key(name), *unread})
+        return (
+            replace(snapshot, served_by_peers={snapshot.served.hash: peers})
+            if peers and snapshot.served
+            else snapshot
+        )
+
+    allowances = _compute_allowances(map(with_peers, snapshots), account)
+    return replace(usage, targets=spent, allowances=allowances), missing
 
 
 def _has_spent_this_month(usage: UsageSnapshot, target: str) -> bool:

@@ -154,12 +154,32 @@ def plan_exemption_end(snapshot: Snapshot) -> Plan | None:
     return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(EndExemptions(keys)))
 
 
+def is_shared_without_limit(snapshot: Snapshot) -> bool:
+    """Return whether the served key can outspend the limit, because other targets serve it too.
+
+    rotator never changes such a key's limit, which would cut off those targets.
+    """
+    served = snapshot.served
+    if served is None or not snapshot.served_by_peers.get(served.hash):
+        return False
+    key = snapshot.find_served_key() or served.terms
+    limit = resolve_limit(snapshot.target.key, key)
+    if key is None or limit.amount is None:
+        return False
+    return key.limit is None or key.limit > limit.amount or key.limit_reset != limit.reset
+
+
 def describe_exemption(snapshot: Snapshot) -> str:
     """Say that the configured limit is not enforced yet and what enforces it, or return ""."""
     target = snapshot.target
     served = snapshot.served
     if served is None or target.key.limit in (None, inf) or snapshot.ledger.paused:
         return ""
+    if is_shared_without_limit(snapshot):
+        return (
+            "The limit is not enforced yet, because another target serves the same key. To enforce "
+            f"it, check that it is above the spending, and run `rotator rotate {target.name}`."
+        )
     if (budget := build_unenforced_budget(snapshot)) is None:
         for key in snapshot.ledger.retiring:
             if key.limit_kept and snapshot.is_key_valid(key.hash):

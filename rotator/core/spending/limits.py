@@ -409,6 +409,12 @@ def plan_limits(snapshot: Snapshot) -> Plan | None:
     budget = get_enforced_budget(snapshot)
     if budget is None:
         return None
+    unread = (key for key in ledger.retiring if key.hash not in budget.spent_by_key)
+    if budget.limit.reset is None and any(
+        lookups.get(key.hash) is not None and not key.never_served for key in unread
+    ):
+        # An old key was deleted before any reading, which the ledger is yet to record.
+        budget = replace(budget, spent_by_deleted_keys=None)
     adjustable = [
         lookup.key
         for key_hash, lookup in lookups.items()

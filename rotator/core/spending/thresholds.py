@@ -21,7 +21,11 @@ from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding, NeedKeyLookup, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.exemptions import build_unenforced_budget, describe_exemption
+from rotator.core.spending.exemptions import (
+    build_unenforced_budget,
+    describe_exemption,
+    is_shared_without_limit,
+)
 from rotator.core.spending.limits import (
     Budget,
     build_served_key_budget,
@@ -93,7 +97,7 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
     remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
     if key is not None and key.limit is not None:
         remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))
-    if budget is not None:
+    if budget is not None and not is_shared_without_limit(snapshot):
         remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
     budget = build_unenforced_budget(snapshot) or budget
     if budget is None or budget.limit_amount == inf:
@@ -243,7 +247,10 @@ def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:
     """
     if snapshot.served is None or snapshot.ledger.paused or not snapshot.target.is_configured:
         return None
+    key = snapshot.find_served_key()
     is_configured = has_configured_limit(snapshot)
+    if is_configured and is_shared_without_limit(snapshot) and not (key and key.is_limit_exhausted):
+        return None
     source = "" if is_configured else " The limit is set on the key at OpenRouter."
     warning = get_current_warning(snapshot)
     if warning is not None and warning.share >= WARNING_THRESHOLDS_PERCENT[-1]:

@@ -20,6 +20,7 @@ from rotator.core.spending.exemptions import (
     describe_exemption,
     find_ending_exemptions,
     is_below_limit,
+    is_shared_without_limit,
 )
 from rotator.core.spending.limits import build_configured_budget
 from rotator.core.target import NEVER_RESETS, KeySettings, Target
@@ -154,6 +155,10 @@ def add_effects(
 ) -> AddPlan:
     """Return the plan with the other files that it affects, and with the effect of each limit."""
     configured = {target.name: target for target in edited.targets}
+    served = {
+        name: ledger.served.hash for name, ledger in ledgers.items() if ledger and ledger.served
+    }
+    served |= {new.name: new.key.hash for new in plan.targets if new.key and not new.creates_key}
     targets = []
     warnings = list(plan.warnings)
     for planned in plan.targets:
@@ -166,14 +171,20 @@ def add_effects(
         )
         result = replace(planned, other_files=tuple(files))
         if planned.key is not None:
+            others = {name for name in served if served[name] == planned.key.hash} - {target.name}
+            # A new name inherits the ledger of a removed target that had its secret and its key.
+            removed = filter(None, (ledgers[name] for name in others - configured.keys()))
+            former = next((ledger for ledger in removed if ledger.secret == target.secret), None)
             snapshot = preview_served_key(
                 target,
-                ledgers.get(target.name),
+                ledgers.get(target.name) or former,
                 planned.key,
                 keys=keys,
                 installation=installation.id if installation else "",
                 now=current_time(),
             )
+            peers = frozenset(others & configured.keys())
+            snapshot = replace(snapshot, served_by_peers={planned.key.hash: peers})
             result = _plan_exemption(result, snapshot)
             warnings += _list_limit_warnings(result, snapshot, planned.key)
         targets.append(result)
@@ -183,10 +194,13 @@ def add_effects(
 def _plan_exemption(plan: TargetPlan, snapshot: Snapshot) -> TargetPlan:
     """Return the plan with whether an exempt key stays exempt."""
     served = snapshot.served
+    if not plan.creates_key and is_shared_without_limit(snapshot):
+        return replace(plan, is_exempt=True)
     if plan.creates_key or not (served and served.limit_kept) or find_ending_exemptions(snapshot):
         return plan
-    is_own = not (served.borrowed or served.elsewhere)
-    confirms = plan.requests_limit and is_own and is_below_limit(snapshot, {served.hash})
+    # The confirmation goes into the ledger, which Vault's policy may not cover for a new target.
+    may_confirm = not (served.borrowed or served.elsewhere or plan.origin is TargetOrigin.NEW)
+    confirms = plan.requests_limit and may_confirm and is_below_limit(snapshot, {served.hash})
     return replace(plan, confirms_limit=confirms, is_exempt=not confirms)
 
 

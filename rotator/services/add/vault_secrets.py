@@ -18,7 +18,7 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
-from rotator.engine.observation.ledgers import observe_ledger
+from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
 from rotator.errors import RejectedError, UnauthorizedError, UnreadableSecretError
 from rotator.services.add.config_edit import apply_plan
 from rotator.services.add.model import AddPlan, AddRequest, TargetOrigin, TargetPlan
@@ -46,7 +46,7 @@ from rotator.wiring.mode import Mode
 _Findings = tuple[
     list[KeyLocation], Mapping[str, IssuedKey], Installation | None, Mapping[str, Ledger | None]
 ]
-"""The fields that have keys, the account's keys, the installation, and the secrets' ledgers."""
+"""The fields that have keys, the account's keys, the installation, and the applications' ledgers."""
 
 _ACCESS_ERRORS = (RejectedError, UnauthorizedError, UnreadableSecretError)
 
@@ -170,10 +170,13 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
             for path, secret in secrets.items()
             for location in find_keys_in_secret(path, secret, keys)
         ]
+        names = {target.name for target in config.targets}
+        with suppress(RejectedError):  # Policies that were printed up to 0.7.0 allow no listing.
+            names.update(match_ledger_names(runtime.ledgers, "*"))
         ledgers = {}
-        for target in (target for target in config.targets if target.secret.path in paths):
+        for name in names:
             with suppress(RejectedError):  # The policy may not cover a new target yet.
-                ledgers[target.name] = observe_ledger(runtime.ledgers, target.name).ledger
+                ledgers[name] = observe_ledger(runtime.ledgers, name).ledger
         return locations, keys, read_installation(runtime.ledgers), ledgers
 
 

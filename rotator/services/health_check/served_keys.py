@@ -266,7 +266,8 @@ def _check_named_targets(
                 )
             yield _build_warning(detail, hint)
         elif usage is not None and usage.exemption and usage.remaining:
-            yield _build_warning(f"{name} has a key that is exempt from its limit", usage.exemption)
+            # Not a warning, because the target is healthy, and `--strict` must keep passing.
+            yield CheckResult(_CHECK_NAME, True, f"{name}: its key is enabled. {usage.exemption}")
         elif usage is not None and not usage.remaining:
             detail = f"{name} has spent its limit"
             if usage.limit is not None:

@@ -4,7 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.existing_keys import make_key, record_of, run
+from tests.support.customers import GROUP
+from tests.support.existing_keys import hash_of, import_rows, make_key, record_of, run
 from tests.support.stand import FIELD
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
@@ -29,6 +30,7 @@ def test_commands_show_the_true_spending_and_what_enforces_the_limit(stand, key)
     for command in (
         ("status",),
         ("status", "billing"),
+        ("check", "billing", "--strict"),
         ("spend", "--over", "80"),
         (*SET_LIMIT, "50"),
         (*SET_LIMIT, "60"),
@@ -75,3 +77,49 @@ def test_an_earlier_month_is_found_under_the_former_name(stand, key, advance_clo
     output = run(stand, "spend", "invoices", "--month", month)
     assert "former name billing" in output
     assert "spent $60" in output
+
+
+@pytest.mark.parametrize("name", ["billing", "invoices"])
+@pytest.mark.parametrize("is_exempt", [True, False])
+def test_the_preview_knows_the_ledger_of_a_removed_target(stand, key, name, is_exempt):
+    if not is_exempt:
+        run(stand, *SET_LIMIT, "70")
+        run(stand, "run", "--once")
+    run(stand, "remove", "billing", "--yes")
+    limit = "100/month" if is_exempt else "40/month"
+    output = run(stand, "add", "--yes", "secret/billing", "--name", name, "--limit", limit)
+    run(stand, "run", "--once")
+    assert record_of(stand, key)["limit"] == (500 if is_exempt else 40)
+    assert ("not enforced" in output, "will reject" in output) == (is_exempt, not is_exempt)
+
+
+@pytest.mark.parametrize("own_limit", [None, 50])
+def test_a_shared_key_has_only_its_own_limit_and_commands_say_so(stand, own_limit):
+    key = make_key(stand, 10, limit=own_limit)
+    for name in ("billing", "shop"):
+        stand.sandbox.vault.write(name, {FIELD: key})
+    outputs = [run(stand, "add", "--yes", "secret/billing", "secret/shop", "--limit", "50/month")]
+    run(stand, "run", "--once", code=3)
+    stand.sandbox.account.spend(hash_of(key), 40)
+    run(stand, "run", "--once", code=3)
+    assert record_of(stand, key)["limit"] == own_limit
+    for command in (("status",), ("status", "billing"), ("check", "billing")):
+        outputs.append(run(stand, *command, code=None))
+        assert ("are rejected" in outputs[-1]) == bool(own_limit)
+    commands = (("spend", "--over", "80"), ("spend", "billing"), (*SET_LIMIT, "60"))
+    outputs += (run(stand, *command) for command in commands)
+    assert ["not enforced" in output for output in outputs] == [not own_limit] * len(outputs)
+    run(stand, "rotate", "billing")
+    run(stand, "run", "--once")
+    assert record_of(stand, key)["limit"] == 50
+    assert "not enforced" not in run(stand, "status")
+
+
+def test_deleting_an_imported_key_before_the_first_run_does_not_refill_its_successor(stand):
+    stand.write([], more=f"{GROUP}[group.plan.credit]\nprepaid = true\n")
+    key = make_key(stand, 8, limit=10, limit_reset=None)
+    import_rows(stand, f"acme,{key},credit,,10")
+    run(stand, "rotate", "acme")
+    stand.sandbox.account.set_deleted(hash_of(key))
+    run(stand, "run", "--once")
+    assert [record["limit"] for record in stand.issued().values()] == [10, 2]
