@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 
@@ -75,7 +75,12 @@ def report_configuration_error(config: Config, caller: Caller, error: Configurat
     """
     if config.notify is None:
         return
-    with _warning_on_failure(caller), open_runtime(config, Mode.WRITE_STORE, caller) as runtime:
+    with _warning_on_failure(caller), ExitStack() as stack:
+        try:
+            runtime = stack.enter_context(open_runtime(config, Mode.WRITE_STORE, caller))
+        except ConfigurationError:
+            # This mode opens without Vault's credentials. The local file then records the alert.
+            runtime = stack.enter_context(open_runtime(config, Mode.CHECK, caller))
         if runtime.notifier is not None:
             notify_configuration_error(runtime.notifier, runtime.context(asks=False), config, error)
 

@@ -54,6 +54,17 @@ def test_each_cause_of_an_outage_and_the_recovery_are_reported_once(stand, recei
     assert run() == [NEW]
 
 
+def test_a_missing_vault_token_is_reported_once(stand, receiver, run):
+    file = stand.folder / "token"  # for example, Vault Agent did not start after a reboot
+    text = stand.path.read_text().replace('env = "STAND_VAULT_TOKEN"', f'file = "{file}"')
+    stand.path.write_text(text)
+    assert run() == [NEW]
+    assert str(file) in receiver.messages[0]["message"]
+    file.touch(0o600)
+    file.write_text(stand.sandbox.vault_token)
+    assert run() == [RESOLVED]
+
+
 def test_an_audit_trail_without_a_directory_is_reported_once(stand, run):
     stand.write(more=NOTIFY, audit=str(stand.path / "audit.jsonl"))
     assert run() == [NEW]
