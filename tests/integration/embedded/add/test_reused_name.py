@@ -1,5 +1,6 @@
 """A renamed target's keys have its former name in their markers, even if another target takes it."""
 
+import json
 import shutil
 
 import pytest
@@ -7,6 +8,8 @@ import pytest
 from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
 from rotator.errors import STORE, TransientError
 from tests.support.stand import FIELD
+
+pytestmark = pytest.mark.usefixtures("fixed_date", "instant_sleep")
 
 
 @pytest.fixture
@@ -63,6 +66,14 @@ def test_a_key_is_not_claimed_while_its_ledger_is_unavailable(user, marked, monk
         patch.setattr(EmbeddedLedgerStore, "read", fail_for_legacy)
         user.wait(None, minutes=15)
     assert not is_claimed(user, marked)
+
+
+def test_the_renamed_target_keeps_its_spending(user, marked):
+    reuse_name(user)
+    user.account.spend(user.hash(marked), 5)
+    user.wait(minutes=15)
+    rows = json.loads(user.run("spend", "--json"))["spending"]
+    assert {row["name"]: row["spent"] for row in rows} == {"legacy": 35, "billing": 0}
 
 
 def test_a_restore_does_not_take_a_former_name_for_a_new_target(user, marked):
