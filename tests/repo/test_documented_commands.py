@@ -102,6 +102,7 @@ rotator spend acme --json
 rotator status > /dev/null || rotator status
 rotator status GROUP/CUSTOMER
 rotator status NAME
+rotator status NAME --all
 rotator status acme
 rotator status billing
 rotator vault-policy --read-only
@@ -145,6 +146,7 @@ NAMES_ONLY = {
     "rotator add /srv/billing/.env",
     "rotator add secret/apps/NAME",
     "rotator deliver NAME",
+    "rotator remove ~/shop/.env",
     "rotator rollback billing",
     "rotator demo",
     "rotator init --monitor",

@@ -32,7 +32,7 @@ def follow(stand: Stand, page: str, section: str = "") -> None:
     assert lines
     for line in lines:
         if line.startswith("rotator "):
-            result = stand.call(*shlex.split(line.partition(">")[0])[1:])
+            result = stand.call(*shlex.split(line.partition(">")[0], comments=True)[1:])
             assert result.exit_code == 0, (line, result.output)
         else:
             environment = {"PATH": os.environ["PATH"], "STORE": str(stand.folder / "store")}

@@ -15,6 +15,7 @@ from rotator.config import load
 from rotator.secret import Secret
 from tests.deployment.guides import blocks
 from tests.repo.documented_commands import APPLICATION_COMMANDS
+from tests.support.markdown import part
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.stand import FIELD
 
@@ -138,6 +139,21 @@ def test_the_page_of_changes_changes_moves_renames_and_removes_an_application(re
     reader.paste(f"{remove.strip()} --yes")
     assert (load(config).targets, load(config).hooks) == ((), ())
     assert reader.stand.works(reader.key_in("store/.env"))
+
+
+@pytest.mark.slow
+def test_two_applications_that_share_a_key_are_separated(reader):
+    steps = part("docs/changes.md", "## Separate two applications that share a key", "\n## ")
+    remove, deliver, _ = re.findall(r"`(rotator .+?)`", steps)
+    add = blocks("applications.md")[0].splitlines()[0]
+    reader.paste(f"cp billing/.env shop; rotator add billing/.env --limit 50; {add}")
+    reader.paste(f"{remove} --yes")
+    (reader.home / "shop/.env").write_text(f"{FIELD}={reader.keys['shop']}\n")
+    reader.paste(f"{add}; {deliver}")
+    targets = load(reader.home / ".config/rotator/config.toml").targets
+    assert {target.name: target.key.limit for target in targets} == {"billing": 50, "shop": None}
+    assert reader.key_in("shop/loaded") == reader.keys["shop"]
+    assert reader.stand.works(reader.key_in("billing/.env"))
 
 
 @pytest.mark.slow

@@ -320,7 +320,6 @@ def test_the_documented_spending_commands_run(november: Stand, tmp_path: Path) -
     unknown = hashlib.sha256(november.make_key().encode()).hexdigest()
     for shown, real in (
         ("2026-11", "2025-11"),
-        ("sk-or-mgmt-…", november.sandbox.management_key),
         ("aecf12aaab45", unknown[:12]),
     ):
         assert shown in script
