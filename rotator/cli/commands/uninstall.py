@@ -15,9 +15,9 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
 from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
-from rotator.cli.output import echo, is_terminal, warn
+from rotator.cli.output import echo, warn
 from rotator.config import Config
-from rotator.core.formatting import format_names, pluralize, short_hash
+from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
 from rotator.services.common.errors import CancelledError
 from rotator.services.schedule import lookup
@@ -67,16 +67,15 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     config = session.load_config()
     caller = terminal_caller()
     if dry_run:
-        _print_plan(config, preview_uninstall(config, caller))
+        _print_plan(config, preview_uninstall(config, caller), lists_keys=True)
         return exit_codes.DONE
     callbacks = UninstallCallbacks(
-        # The keys that remain are listed afterwards, with their whole hashes.
-        on_plan=partial(_print_plan, config, is_brief=is_terminal()),
-        on_schedule_removed=lambda description: echo(f"removed the schedule ({description})"),
+        on_plan=partial(_print_plan, config, lists_keys=False),
+        on_schedule_removed=lambda _: echo("Removed the schedule."),
         on_old_keys_changed=lambda target, actions: echo(f"{target}: {actions}"),
-        on_old_keys_remaining=partial(_print_remaining_keys, config),
+        on_old_keys_remaining=_print_remaining_keys,
         on_other_keys_remaining=_print_other_keys,
-        on_documents_removed=lambda _: echo("removed rotator's state from the store"),
+        on_documents_removed=lambda _: _print_result(config),
     )
 
     def confirm(plan: UninstallPlan | None, schedules: Sequence[str]) -> bool:
@@ -87,8 +86,7 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     except CancelledError:
         warn("nothing was removed (without a terminal, add --yes)")
         return exit_codes.FAILURE
-    _print_database_notice(config)
-    _print_credentials_notice(config)
+    _print_leftovers(config)
     if commands := [*_vault_cleanup_commands(leftovers), *_host_cleanup_commands(config)]:
         echo("To remove the rest, run:")
     for command in commands:
@@ -117,10 +115,11 @@ def _warn_about_schedules(config: Config) -> None:
         )
 
 
-def _print_plan(config: Config, plan: UninstallPlan | None, *, is_brief: bool = False) -> None:
+def _print_plan(config: Config, plan: UninstallPlan | None, *, lists_keys: bool) -> None:
     """Print what uninstalling will remove and what it will keep.
 
-    A `plan` of None means that there is no stored state. `is_brief` shortens the hashes.
+    A `plan` of None means that there is no stored state. Without `lists_keys`, old keys are only
+    counted, because the removal lists those that remain.
     """
     schedules = describe_removable(config.source)
     if plan is None:
@@ -130,42 +129,33 @@ def _print_plan(config: Config, plan: UninstallPlan | None, *, is_brief: bool = 
         return
     echo("This will be removed permanently:")
     _print_item("the schedule", schedules)
-    echo(f"- rotator's state: {pluralize(plan.document_count, 'record')} at {config.backend.state}")
-    echo("- including any spending reports and compliance records", indent=4)
+    _print_item("rotator's state, with its spending and compliance records", [config.backend.state])
     _print_item(
-        f"including the data of targets that are not in {config.source} (another configuration may still use them)",
-        plan.unconfigured_targets,
+        "the state of targets that another configuration may still use", plan.unconfigured_targets
     )
-    _print_old_keys(
-        "- old keys, unless an application still uses them", plan.due_keys, is_brief=is_brief
-    )
-    echo("This will be kept:")
-    _print_old_keys("- old keys", plan.kept_keys, is_brief=is_brief)
+    if lists_keys:
+        _print_old_keys("- old keys, unless an application still uses them", plan.due_keys)
+    else:
+        _print_item("unused old keys of", sorted({entry.target for entry in plan.due_keys}))
     if plan.served_targets:
         # This is the only list that is shortened: it needs no action, and the removal names each key.
         targets = format_names(plan.served_targets, _MAX_SERVED_TARGETS_LISTED)
-        echo(f"- served keys, and the secrets that contain them: {targets}", indent=4)
+        echo(f"Applications keep their keys: {targets}.")
     _print_item(
-        "served keys that expire. rotator will not replace them",
+        "these keys expire, and will not be replaced",
         [f"{target} on {expiry:%Y-%m-%d}" for target, expiry in plan.expirations.items()],
     )
+    _print_item("these keys stay disabled", plan.deactivated_targets)
     _print_item(
-        "served keys that are disabled. rotator will not enable them again",
-        plan.deactivated_targets,
-    )
-    _print_item(
-        "customer lists. Edits, end dates and temporary limits will no longer be applied",
+        "customers' edits, end dates and temporary limits will no longer be applied",
         [path for group in config.groups for path in group.members],
     )
-    lists = "the customer lists and " if config.groups else ""
-    for store in config.backend.directories:
-        echo(f"- the secrets' files, from which applications read their keys: {store}", indent=4)
-        echo(
-            f"- the database, with {lists}earlier versions of the secrets. "
-            f"Applications do not need it: {store}/rotator.db",
-            indent=4,
-        )
-    _print_item("the audit trail", [str(config.audit.path or "standard output")])
+    if lists_keys:
+        _print_old_keys("These old keys will remain at OpenRouter", plan.kept_keys)
+    elif enabled := [entry.key for entry in plan.kept_keys if not entry.is_disabled]:
+        leaked = sum(key.compromised for key in enabled)
+        note = f", including {pluralize(leaked, 'leaked key')}" if leaked else ""
+        echo(f"{pluralize(len(enabled), 'old key')} will stay enabled{note}.")
     if not plan.has_liveness_record and config.vault is not None:  # 0.3.0 had only Vault
         warn(LEGACY_DAEMON_WARNING)
     _warn_about_schedules(config)
@@ -177,16 +167,13 @@ def _print_item(text: str, names: Sequence[str]) -> None:
         echo(f"- {text}: {', '.join(names)}", indent=4)
 
 
-def _print_old_keys(
-    heading: str, entries: Sequence[OldKeyEntry], *, is_brief: bool = False
-) -> None:
+def _print_old_keys(heading: str, entries: Sequence[OldKeyEntry]) -> None:
     """Print each key with its hash, which the API takes, and its name, which the console shows."""
     if entries:
-        echo(f"{heading} (target, hash, state, name):")
+        echo(f"{heading}:")
     for entry in entries:
         state = "disabled" if entry.is_disabled else "enabled"
-        key_hash = short_hash(entry.key.hash) if is_brief else entry.key.hash
-        cells = [entry.target, key_hash, state, "-" if entry.name is None else entry.name]
+        cells = [entry.target, entry.key.hash, state, "-" if entry.name is None else entry.name]
         if entry.key.compromised:
             advice = "do not enable it again" if entry.is_disabled else "delete it now"
             cells.append(f"(compromised: {advice})")
@@ -195,50 +182,47 @@ def _print_old_keys(
         echo("    " + "  ".join(cells), indent=6)
 
 
-def _print_remaining_keys(config: Config, entries: Sequence[OldKeyEntry]) -> None:
+def _print_remaining_keys(entries: Sequence[OldKeyEntry]) -> None:
     """Print the old keys that were not deleted, and how to delete them later."""
     _print_old_keys("These old keys remain at OpenRouter", entries)
-    url = f"{config.openrouter.base_url}/keys/HASH"
-    echo(
-        "Save this list. When no application uses a key any more, delete it by name in "
-        f"OpenRouter's console, or with the management key: `DELETE {url}`"
-    )
+    echo("Save this list, and delete each key in OpenRouter's console once it is unused.")
 
 
 def _print_other_keys(keys: Sequence[RemainingKey]) -> None:
     """Print the served keys, and separately the keys that rotator has no record of."""
     headings = {
-        True: "These served keys are kept",
+        True: "These current keys are kept",
         False: "rotator created these keys, but has no record of them. They are kept, because an "
         "application may use them",
     }
     for is_served, heading in headings.items():
         if section := [key for key in keys if key.is_served is is_served]:
-            echo(f"{heading} (target, hash, name):")
+            echo(f"{heading}:")
         for key in section:
             echo(f"    {key.target}  {key.hash}  {key.name or '-'}", indent=6)
 
 
-def _print_database_notice(config: Config) -> None:
-    """Say that the embedded store's database still contains keys, and can be deleted."""
+def _print_result(config: Config) -> None:
+    """Print that the state is removed, and which files the operator should keep."""
+    audit = f" The audit trail remains in {config.audit.path}." if config.audit.path else ""
+    echo()
+    echo(f"Removed rotator's state.{audit}")
+    if config.groups or not all(target.files for target in config.targets):
+        for store in config.backend.directories:
+            echo(f"Keep {store} while applications read their keys from it.")
+
+
+def _print_leftovers(config: Config) -> None:
+    """List the credentials and services that only the operator can remove."""
+    items = [f"the management key ({config.openrouter.management_key}), also at OpenRouter"]
     databases = (store / "rotator.db" for store in config.backend.directories)
-    lists = " or you want to keep the customer lists" if config.groups else ""
-    for database in filter(Path.exists, databases):
-        echo(
-            f"{database} still contains API keys, and applications do not need it. Unless another "
-            f"configuration uses this store{lists}, you can delete it, "
-            "together with rotator.db-wal and rotator.db-shm if they exist."
-        )
-
-
-def _print_credentials_notice(config: Config) -> None:
-    """Name what remains at other services: the management key, and the dead man's switch."""
-    echo(
-        f"The management key ({config.openrouter.management_key}) is kept. Unless something else "
-        "uses it, delete it there and in OpenRouter's console."
-    )
+    lists = " and the customer lists" if config.groups else ""
+    items += [f"{path}*, which contains API keys{lists}" for path in databases if path.exists()]
     if config.notify is not None and config.notify.ping is not None:
-        echo("Pause or delete the dead man's switch, or it will report that rotator has stopped.")
+        items.append("the dead man's switch, or it will report that rotator has stopped")
+    echo("Unless you use them elsewhere, delete:")
+    for item in items:
+        echo(f"- {item}", indent=4)
 
 
 def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:

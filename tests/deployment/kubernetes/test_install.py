@@ -215,7 +215,7 @@ def test_the_rest_of_the_guide_changes_the_configuration_and_uninstalls(
         f"ROTATOR_CONFIG=config.toml OPENROUTER_MANAGEMENT_KEY={installed.sandbox.management_key}"
     )
     (preview,) = blocks("uninstall.md", "Preview the removal")
-    assert "records at rotator/main" in installed.shell.run_block(
+    assert ": rotator/main" in installed.shell.run_block(
         f"export {quickstart_variables}\n{preview}"
     )
     words = ("get", "deployment,configmap,serviceaccount,networkpolicy", "--namespace", NAMESPACE)

@@ -54,7 +54,7 @@ def test_all_commands_work(embedded):
     customers.write_text("member,limit\nbeta,30\n")
     run(embedded, "plan")
     run(embedded, "run", "--once")
-    assert f"the new key is in {embedded.file()}" in run(embedded, "rotate", "billing-api")
+    assert str(embedded.file()) in run(embedded, "rotate", "billing-api")
     assert f"file {embedded.file()}" in run(embedded, "status", "billing-api")
     run(embedded, "rollback", "billing-api")
     compromised = embedded.value()
@@ -66,7 +66,7 @@ def test_all_commands_work(embedded):
     assert not embedded.works(leaked)
 
     added = run(embedded, "customer", "add", "acme")
-    assert f"is served at {embedded.file('customers/acme')}" in added
+    assert str(embedded.file("customers/acme")) in added
     run(embedded, "customer", "set", "acme", "--limit", "40")
     assert embedded.issued()[embedded.served("customers/acme")]["limit"] == 40
     assert str(embedded.file("customers/acme")) in run(embedded, "rotate", "customers/acme")
@@ -90,7 +90,7 @@ def test_all_commands_work(embedded):
 
     files = {file: file.read_text() for file in embedded.store.rglob("*.env")}
     assert len(files) == 3
-    assert f"read their keys: {embedded.store}" in run(embedded, "uninstall", "--yes")
+    assert f"Keep {embedded.store} " in run(embedded, "uninstall", "--yes")
     assert {file: file.read_text() for file in files} == files
     assert embedded.works(embedded.value())
 
@@ -105,8 +105,7 @@ def test_uninstall_does_not_suggest_removing_the_store(embedded, monkeypatch):
 def test_uninstall_says_that_the_database_still_contains_keys(embedded):
     run(embedded, "run", "--once")
     output = run(embedded, "uninstall", "--yes")
-    assert f"{embedded.store}/rotator.db still contains API keys" in output
-    assert "you can delete it" in output
+    assert "API keys" in output.partition(f"{embedded.store}/rotator.db")[2]
 
 
 @pytest.mark.parametrize(

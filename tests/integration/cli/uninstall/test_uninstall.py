@@ -32,8 +32,8 @@ def test_uninstall_lists_confirms_and_removes_state_but_keeps_keys_in_use(stand:
     keys, before = stand.issued(), left(stand)
     result = stand.call("uninstall", "--dry-run")
     assert result.exit_code == 0
-    assert f"{len(before) - 1} records at secret/rotator" in result.stdout
-    assert "contain them: billing, search" in result.stdout
+    assert "secret/rotator" in result.stdout
+    assert "billing, search" in result.stdout
     assert re.search("search  [0-9a-f]{64}  enabled", result.stdout)
     assert stand.call("uninstall").exit_code == 1  # There is no terminal to confirm on.
     assert left(stand) == before
@@ -58,7 +58,9 @@ def test_every_remaining_old_key_is_listed_with_its_hash_and_name(stand: Stand) 
     for option in ("--dry-run", "--yes"):
         lines = [line.split() for line in stand.call("uninstall", option).stdout.splitlines()]
         for name, key in old.items():
-            assert [name, key, "enabled", keys[key]["name"]] in lines
+            assert [line for line in lines if key[:12] in str(line)] == [
+                [name, key, "enabled", keys[key]["name"]]
+            ]
 
 
 def test_an_old_key_that_another_target_serves_is_not_listed_for_deletion(stand: Stand) -> None:
@@ -68,9 +70,9 @@ def test_an_old_key_that_another_target_serves_is_not_listed_for_deletion(stand:
         stand.put(value, name)
     stand.call("run", "--once")
     stand.call("rotate", "search")
-    old, _, served = stand.call("uninstall", "--yes").stdout.partition("These served keys are kept")
-    assert stand.served("billing")[:12] not in old
-    assert stand.served("billing") in served
+    lines = stand.call("uninstall", "--yes").stdout.splitlines()
+    key = stand.served("billing")
+    assert [line.split() for line in lines if key[:12] in line] == [["billing", key, "shared"]]
 
 
 def test_an_old_key_that_was_put_back_does_not_block_the_uninstall(
@@ -177,7 +179,7 @@ key = { limit = 20.0, limit_reset = "monthly" }
     stand.call("customer", "suspend", "beta", "--why", "x")
     result = stand.call("uninstall", "--yes")
     assert result.exit_code == 0, result.output
-    assert "not enable them again: customers/beta" in result.stdout
+    assert re.search("disabled.*customers/beta", result.stdout)
     assert "will no longer be applied: secret/customers" in result.stdout
     assert left(stand) == []
     assert stand.sandbox.vault.read("customers")["data"] == {

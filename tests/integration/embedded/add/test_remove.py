@@ -248,7 +248,7 @@ def test_uninstall_finishes_after_a_failed_delivery_and_names_the_enabled_keys(u
 
     output = user.run("uninstall", "--yes")
 
-    assert output.count(f"shop {first} enabled") == 2  # in the preview and in the result
+    assert output.count(f"shop {first} enabled") == 1
     assert f"shop {served}" in output
 
 
