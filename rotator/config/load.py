@@ -32,6 +32,7 @@ from rotator.config.schema import (
     OpenRouterConfig,
     SecretSource,
     StoreConfig,
+    UnmanagedKeysConfig,
     VaultConfig,
 )
 from rotator.config.secrets import describe_read_error
@@ -44,6 +45,7 @@ from rotator.config.targets import (
 )
 from rotator.config.toml_positions import KeyPath
 from rotator.core.customers.group import Group, groups_sharing_field
+from rotator.core.spending.key_rule import KeyRule
 from rotator.core.target import RotationPolicy, Target
 from rotator.errors import ConfigurationError
 from rotator.redaction import redact_bytes
@@ -97,6 +99,7 @@ class Config:
         warnings: one line for each setting that is valid but probably unintended.
         ignored: one line for each error that lenient loading skipped by dropping the entry.
         notes: one line for each default that may surprise. Unlike a warning, only `check` shows it.
+        unmanaged_keys: the rule for unmanaged keys, or None if there is no such table.
     """
 
     instance: str
@@ -117,6 +120,11 @@ class Config:
     ignored: tuple[str, ...] = field(default=(), compare=False)
     store: StoreConfig | None = None
     notes: tuple[str, ...] = field(default=(), compare=False)
+    unmanaged_keys: UnmanagedKeysConfig | None = field(default=None, kw_only=True)
+
+    @property
+    def key_rule(self) -> KeyRule | None:
+        return self.unmanaged_keys.to_rule() if self.unmanaged_keys is not None else None
 
     @property
     def backend(self) -> VaultConfig | StoreConfig:
@@ -170,6 +178,7 @@ TABLE_MODELS: dict[str, type[ConfigTable]] = {
     "audit": AuditConfig,
     "log": LogConfig,
     "notify": NotifyConfig,
+    "unmanaged_keys": UnmanagedKeysConfig,
     "policy": PolicyTable,
     "target": TargetTable,
     "group": GroupTable,
@@ -340,6 +349,7 @@ class _ConfigBuilder:
         self._notify = (
             self._read_table(NotifyConfig, "notify") if "notify" in self._document else None
         )
+        self._unmanaged_keys = self._read_table(UnmanagedKeysConfig, "unmanaged_keys", {})
         self._policies = self._read_policies()
         self._targets = self._read_table_array(TargetTable, "target")
         self._groups = self._read_table_array(GroupTable, "group")
@@ -377,6 +387,7 @@ class _ConfigBuilder:
             audit=self._audit,
             log=self._log,
             notify=self._notify,
+            unmanaged_keys=self._unmanaged_keys if "unmanaged_keys" in self._document else None,
             targets=tuple(
                 table.to_target(policies[table.policy]) for table in self._targets.values()
             ),
@@ -409,7 +420,7 @@ class _ConfigBuilder:
     def warnings(self) -> Iterator[ConfigProblem]:
         """Yield the warnings about a configuration that has passed validation."""
         yield from self._schema_warnings
-        only_monitors = (
+        only_monitors = "unmanaged_keys" in self._document or (
             self._openrouter is not None
             and self._openrouter.warn_unmanaged_keys
             and (self._notify is not None or "http" in self._document)

@@ -6,6 +6,7 @@ depend on each other, and `rotator.config.targets` has the models for targets an
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
@@ -27,7 +28,9 @@ from pydantic import (
 )
 
 from rotator.config import parsers
+from rotator.core.keys.model import MAX_LIMIT_USD
 from rotator.core.scheduling.durations import DURATION_SYNTAX, DurationSyntaxError, parse_duration
+from rotator.core.spending.key_rule import KeyRule
 from rotator.core.store_kind import EMBEDDED_STORE, VAULT_STORE, StoreKind
 from rotator.core.target import (
     FILE_SUFFIX,
@@ -350,6 +353,37 @@ class OpenRouterConfig(ConfigTable):
     """Allows `http://` URLs for hosts other than this machine. TLS certificates are always
     verified.
     """
+
+
+def _parse_default_limit(value: object) -> float:
+    if (amount := parse_dollars(value)) > MAX_LIMIT_USD:
+        raise ValueError(f"must be at most {MAX_LIMIT_USD} US dollars")
+    return amount
+
+
+def _parse_key_hash(value: str) -> str:
+    if not re.fullmatch("[0-9a-fA-F]{64}", value):
+        raise ValueError("must be a key's whole hash, as `rotator keys --csv` shows it")
+    return value.lower()
+
+
+class UnmanagedKeysConfig(ConfigTable):
+    """``[unmanaged_keys]``: the rule for the keys that no target manages."""
+
+    limit: Annotated[float, PlainValidator(_parse_default_limit)] | None = None
+    """The limit, in US dollars, for each working key that has none. Without this setting, the
+    limits that the rule has set are removed.
+    """
+    limit_reset: Literal["daily", "weekly", "monthly", "never"] = "never"
+    """When that limit resets: `"daily"`, `"weekly"`, `"monthly"` or `"never"`."""
+    over_limit: Literal["refuse", "disable"] = "refuse"
+    """With `"disable"`, a key that reaches any limit above $0 is disabled until the reset."""
+    exceptions: tuple[Annotated[str, string_validator(_parse_key_hash, "HASH")], ...] = ()
+    """The whole hashes of the keys that the rule neither caps nor disables."""
+
+    def to_rule(self) -> KeyRule:
+        reset = None if self.limit_reset == "never" else self.limit_reset
+        return KeyRule(self.limit, reset, self.over_limit == "disable", frozenset(self.exceptions))
 
 
 class VaultConfig(ConfigTable):

@@ -21,6 +21,7 @@ from rotator.core.target import Target
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
+from rotator.daemon.key_rule import KeyRuleJob
 from rotator.daemon.spending_watch import SpendingWatcher
 from rotator.engine.age_recorder import record_key_ages
 from rotator.engine.anomaly_monitor import poll_spend_anomalies
@@ -38,6 +39,7 @@ from rotator.errors import (
     TransientError,
     UnauthorizedError,
 )
+from rotator.wiring.removed_limits import read_current_rule
 
 _log = logging.getLogger(__name__)
 
@@ -58,6 +60,7 @@ class AccountWatcher:
     Attributes:
         listing_job: lists the keys, and queues the targets that are affected by a change.
         resync_job: reconciles every target.
+        key_rule_job: applies the rule for unmanaged keys to the listings of both jobs.
     """
 
     def __init__(
@@ -89,6 +92,7 @@ class AccountWatcher:
         self._last_listing_error = ""
         self.listing_job = BackgroundJob("listing", self._poll_key_listing, state.watchdog)
         self.resync_job = BackgroundJob("resync", self._run_resync, state.watchdog)
+        self.key_rule_job = KeyRuleJob(state)
 
     def _refresh_identity_if_untracked(
         self, context: Context, snapshots: Iterable[Snapshot]
@@ -137,6 +141,7 @@ class AccountWatcher:
         blocked_reason, started_at = context.rate_limiter.blocked_reason(), state.clock.monotonic()
         # While writes are blocked, list at every poll, to notice soon that the key works again.
         if started_at < self._next_listing_at and blocked_reason is None:
+            self.key_rule_job.continue_pending()
             return
         snapshots = state.registry.snapshots()
         context = self._refresh_identity_if_untracked(context, snapshots)
@@ -189,6 +194,7 @@ class AccountWatcher:
         for name in changed_targets:
             self._reconciler.enqueue(name, listing)
         if state.resynced_at is not None:
+            self.key_rule_job.submit(listing, is_resync=False)
             self._poll_anomalies(context, listing, is_resync=False)
         self._publish_spending(context, listing, is_resync=False)
 
@@ -223,6 +229,7 @@ class AccountWatcher:
             listing,
             unmanaged=settings.warn_unmanaged_keys,
             notify_at=settings.notify_at,
+            rule=read_current_rule(state.config),
         )
 
     def _run_resync(self) -> None:
@@ -313,6 +320,7 @@ class AccountWatcher:
             for target, report in removed:
                 self._reconciler.record_report(target, report)
         if resync_report.account is not None:
+            self.key_rule_job.submit(resync_report.account, is_resync=True)
             # A resync covers all workspaces, so it also drops the subjects of keys that are gone.
             self._state.key_alerts = self._collect_key_alerts(context, resync_report.account)
             self._poll_anomalies(context, resync_report.account, is_resync=True)

@@ -16,6 +16,7 @@ from rotator.core.spending.key_alerts import (
     build_exempt_key_alerts,
     build_unmanaged_key_alerts,
 )
+from rotator.core.spending.key_rule import KeyRule
 from rotator.engine.context import Context, log
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.known_files import read_optional_record
@@ -77,6 +78,7 @@ def collect_key_alerts(
     *,
     unmanaged: bool,
     notify_at: tuple[int, ...],
+    rule: KeyRule | None = None,
 ) -> dict[str, AlertSet]:
     """Return the alerts about exempt keys, and optionally unmanaged keys, from a listing.
 
@@ -96,6 +98,8 @@ def collect_key_alerts(
     for key in account.keys.values() if unmanaged else ():
         subject = f"{UNMANAGED_SUBJECT_PREFIX}{key.workspace_id} {key.hash[0]}"
         texts = alerts.setdefault(subject, {})
+        if rule is not None and rule.should_disable(key):
+            continue  # The rule reports that it has disabled the key, or why it could not.
         if (found := build_unmanaged_key_alerts(key, notify_at, now)) and is_unmanaged(
             context, key
         ):

@@ -108,7 +108,7 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
 def list_anomalies(state: DaemonState) -> list[tuple[str, str]]:
     """Return the name and the summary of each anomaly that the page may show, the newest first."""
     return [
-        (f"“{_format_key_name(alert.key.name)}”" if alert.key else alert.name, alert.summary)
+        (f"“{format_key_name(alert.key.name)}”" if alert.key else alert.name, alert.summary)
         for alert in sorted(state.anomaly_alerts, key=lambda alert: alert.since, reverse=True)
         if alert.key is None or state.account_spending is not None
     ]
@@ -118,10 +118,10 @@ def format_spender_name(spender: Spender) -> str:
     """Return a name to display. A key's name is free text, which may even be a pasted key."""
     if spender.key_hash is None:
         return spender.name
-    return _format_key_name(spender.name)
+    return format_key_name(spender.name)
 
 
-def _format_key_name(text: str) -> str:
+def format_key_name(text: str) -> str:
     name = sanitize_message(text) or "(no name)"
     return name if len(name) <= _MAX_NAME_CHARS else f"{name[:_MAX_NAME_CHARS]}…"
 

@@ -1,7 +1,8 @@
-"""Keeps a process with an outdated configuration from undoing `rotator add --limit none`.
+"""Keeps a process with an outdated configuration from setting a limit that was removed.
 
 Other changes can wait for a reload. But a limit that is set again before the reload would stay
 forever, because a target without a configured limit passes its key's limit on to the next key.
+The same applies to the default limit of unmanaged keys after its rule has ended.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from pathlib import Path
 
 from rotator.config import Config
 from rotator.config.load import MAX_CONFIG_BYTES, parse
+from rotator.core.spending.key_rule import KeyRule
 from rotator.core.target import Target
 from rotator.errors import ConfigurationError
 from rotator.regular_files import read_regular_file
@@ -34,8 +36,24 @@ def drop_removed_limit(loaded: Config, target: Target) -> Target:
 
 @lru_cache(maxsize=1)
 def _list_unlimited_targets(content: bytes, source: Path) -> frozenset[str]:
-    try:
-        targets = parse(content, source).targets
-    except ConfigurationError:
-        return frozenset()
+    config = _parse_if_valid(content, source)
+    targets = config.targets if config is not None else ()
     return frozenset(target.name for target in targets if target.key.limit is None)
+
+
+def read_current_rule(loaded: Config) -> KeyRule | None:
+    """Return the rule for unmanaged keys that the file has now, or else the loaded rule."""
+    try:
+        content = read_regular_file(loaded.source, MAX_CONFIG_BYTES)
+    except OSError:
+        return loaded.key_rule
+    is_edited = hashlib.sha256(content).hexdigest() != loaded.sha256
+    return ((_parse_if_valid(content, loaded.source) if is_edited else None) or loaded).key_rule
+
+
+@lru_cache(maxsize=1)
+def _parse_if_valid(content: bytes, source: Path) -> Config | None:
+    try:
+        return parse(content, source)
+    except ConfigurationError:
+        return None

@@ -16,6 +16,7 @@ PLACEHOLDERS = {
     "customer_list": ".+",
     "period": r"\d{4}-W?\d\d",
     "target": "[^/]+",
+    "digit": "[0-9a-f]",
     "digest": "[0-9a-f]{16}",
 }
 

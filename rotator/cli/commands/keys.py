@@ -21,9 +21,15 @@ from rotator.cli.common.compliance_output import (
     print_compliance,
     print_compliance_csv,
 )
+from rotator.cli.common.key_rule_output import (
+    print_rule_preview,
+    print_steps,
+    print_stopped_keys,
+)
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import csv_option, json_option, parse_duration_option
-from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
+from rotator.cli.common.preview import require_confirmation
+from rotator.cli.common.session import InterruptFlag, is_confirmed, pass_session, terminal_caller
 from rotator.cli.common.standalone import (
     base_url_option,
     exit_on_service_error,
@@ -54,8 +60,11 @@ from rotator.core.formatting import (
 from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limit_period_end
 from rotator.core.keys.owner import describe_owner
 from rotator.core.scheduling.durations import format_duration, parse_duration
+from rotator.core.spending.key_rule import KeyRule, is_at_limit
 from rotator.core.spending.limits import count_against_limit
+from rotator.errors import RotatorError
 from rotator.services.account.compliance import MAX_PERIOD, ComplianceCheck, check_compliance
+from rotator.services.account.key_rule import RulePreview, RuleRequest, change_rule
 from rotator.services.account.keys import (
     KeyLimitRequest,
     KeyListEntry,
@@ -209,11 +218,15 @@ def keys(
         and (not unlimited or (entry.state == "works" and entry.key.limit is None))
     ]
     if as_json:
-        print_json({"keys": [_entry_fields(entry) for entry in matching], "compliance": None})
+        print_json({"keys": [_entry_to_json(entry) for entry in matching], "compliance": None})
     elif as_csv:
         print_csv(_COLUMNS, ([*_entry_fields(entry).values()] for entry in matching))
     else:
         _print_table(matching, show_all=everything)
+        stopped = [
+            (entry.key, entry.disabled_reason) for entry in matching if entry.disabled_reason
+        ]
+        print_stopped_keys(stopped, show_all=everything)
         _print_summary(entries, idle, older_than)
     if older_than is None:
         return exit_codes.DONE
@@ -227,7 +240,7 @@ def _report_period(check: ComplianceCheck, *, daily: bool, as_csv: bool, as_json
     report = check.report
     if as_json:
         older = [
-            _entry_fields(entry) for entry in check.entries if entry.works_beyond(report.max_age)
+            _entry_to_json(entry) for entry in check.entries if entry.works_beyond(report.max_age)
         ]
         print_json({"keys": older, "compliance": compliance_to_json(check, daily=daily)})
     elif as_csv:
@@ -344,6 +357,10 @@ _COLUMNS = (
 )  # fmt: skip
 
 
+def _entry_to_json(entry: KeyListEntry) -> dict[str, Any]:
+    return {**_entry_fields(entry), "disabled_reason": entry.disabled_reason or None}
+
+
 def _entry_fields(entry: KeyListEntry) -> dict[str, Any]:
     """Return a key's fields for ``--json`` and ``--csv``.
 
@@ -353,6 +370,7 @@ def _entry_fields(entry: KeyListEntry) -> dict[str, Any]:
             `byok_this_month` is the spending through your own provider keys
         can_spend: what remains of the limit until it resets, or null without a limit
         role: how rotator uses the key, if there is a configuration: {KeyRole}
+        disabled_reason: why the rule for unmanaged keys has disabled the key, and until when
     """
     key, owner = entry.key, entry.owner
     values = (
@@ -393,7 +411,8 @@ def disable(session: CliSession, *, key: str, yes: bool) -> None:
 def enable(session: CliSession, *, key: str) -> None:
     """Enable a key again after `rotator keys disable`.
 
-    HASH is the key's hash or the start of it, as shown by `rotator keys`.
+    HASH is the key's hash or the start of it, as shown by `rotator keys`. A key that was disabled
+    at its limit stays enabled until that limit resets.
 
     \b
     Examples:
@@ -421,6 +440,8 @@ def _change_state(session: CliSession, request: KeyStateRequest, *, yes: bool = 
         return
     undo = f" (`rotator keys enable {short_hash(result.key.hash)}` enables it again)"
     echo(f"{name} is {state}{undo if request.disabled else ''}")
+    if not request.disabled and is_at_limit(result.key):
+        echo("The key has reached its limit, so OpenRouter still rejects its paid requests.")
     if result.propagation_seconds:
         warn(format_propagation_warning(result.propagation_seconds))
 
@@ -439,19 +460,40 @@ def _parse_key_limit(value: str) -> Amount:
 # Without `ignore_unknown_options`, click would call a negative amount an unknown option.
 @keys.command(
     "limit",
-    short_help="Cap the spending of a key that no target uses.",
+    short_help="Cap the spending of keys that no target uses.",
     context_settings={"ignore_unknown_options": True},
 )
-@click.argument("key", metavar="NAME|HASH")
-@click.argument("amount", type=_parse_key_limit)
+@click.argument("key", metavar="[NAME|HASH]", required=False)
+@click.argument("amount", type=_parse_key_limit, required=False)
+@click.option(
+    "--default",
+    type=_parse_key_limit,
+    metavar="AMOUNT",
+    help="Give this limit to every such key that has none, including future keys. `none` ends the rule, and removes its limits.",
+)
+@click.option(
+    "--over-limit",
+    type=click.Choice(["refuse", "disable"]),
+    help="With `disable`, any such key that reaches its limit is disabled until the reset.",
+)
+@click.option(
+    "--except",
+    "exceptions",
+    multiple=True,
+    metavar="NAME|HASH",
+    help="Leave a key out of the rule, and remove its default limit. Can be repeated.",
+)
 @reset_option("the key's current period, or else never")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def set_limit(
     session: CliSession,
     *,
-    key: str,
-    amount: Amount,
+    key: str | None,
+    amount: Amount | None,
+    default: Amount | None,
+    over_limit: str | None,
+    exceptions: tuple[str, ...],
     reset: Period | None,
     yes: bool,
 ) -> None:
@@ -463,13 +505,32 @@ def set_limit(
     period counts. The command needs a configuration, because it records the change in the audit
     trail.
 
+    Without a key, the options change the rule for all unmanaged keys. The command previews the
+    rule, writes it into the configuration and applies it, as every later run does.
+
     It does not accept a target's keys. For those, use `rotator add --name NAME --limit AMOUNT`.
 
     \b
     Examples:
       rotator keys limit 3f9a21c07b44 50/month
       rotator keys limit 3f9a21c07b44 none
+      rotator keys limit --default 50/month --over-limit disable --yes
     """
+    if default is not None or over_limit is not None or exceptions:
+        if key is not None:
+            raise click.UsageError(
+                f"unexpected {key!r}: --default, --over-limit and --except apply to all unmanaged keys"
+            )
+        if default is None and reset is not None:
+            raise click.UsageError("--reset needs an amount, as in --default 50/month")
+        _change_rule(
+            session, default and default.with_reset(reset), over_limit, exceptions, yes=yes
+        )
+        return
+    if key is None or amount is None:
+        raise click.UsageError(
+            "pass a key and an amount, as in `rotator keys limit NAME 50/month`, or --default AMOUNT"
+        )
     amount = amount.with_reset(reset)
     request = KeyLimitRequest(key, None if amount.dollars == inf else amount.dollars, amount.reset)
 
@@ -488,6 +549,40 @@ def set_limit(
     echo(f"{_format_key(before)}: changed the limit {_format_limit_change(before, limit)}")
     for effect in _describe_limit_effects(before, limit):
         warn(effect)
+
+
+def _change_rule(
+    session: CliSession,
+    default: Amount | None,
+    over_limit: str | None,
+    exceptions: tuple[str, ...],
+    *,
+    yes: bool,
+) -> None:
+    """Preview, write and apply the rule for unmanaged keys, and print the result."""
+    config = session.load_config()
+    interrupt = InterruptFlag()
+
+    def confirm(preview: RulePreview) -> None:
+        print_rule_preview(preview, config.openrouter.writes_per_minute)
+        require_confirmation(interrupt, yes=yes)
+
+    dollars, reset = (default.dollars, default.reset) if default is not None else (None, None)
+    request = RuleRequest(dollars, reset, over_limit, exceptions)
+    result = change_rule(config, request, terminal_caller(interrupt), confirm)
+    print_steps(result.steps, is_done=True)
+    if result.pending or result.error:
+        cause = result.error or f"{pluralize(result.pending, 'key')} could not be changed yet"
+        raise RotatorError(
+            f"the rule is saved in {config.source}, but not fully applied: {cause}. "
+            "Later runs continue, or you can run this command again"
+        )
+    has_ended = result.rule == KeyRule()
+    echo(f"{'Removed the rule from' if has_ended else 'Saved the rule in'} {config.source}.")
+    if not result.has_run and not has_ended:
+        echo("New keys are covered only while rotator runs. Run `rotator service install`.")
+    elif result.has_run and config.vault is not None:
+        echo("If rotator also runs with a copy of that file, update the copy.")
 
 
 def _format_limit_change(key: IssuedKey, limit: KeyLimit) -> str:

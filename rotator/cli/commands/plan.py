@@ -8,6 +8,9 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
+from rotator.cli.common.key_rule_output import (
+    print_steps,
+)
 from rotator.cli.common.options import json_option, parse_duration_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
 from rotator.cli.common.state_styles import STATE_STYLES
@@ -90,9 +93,10 @@ def plan(
         print_json(plan_report_to_json(report))
     else:
         print_global_warnings(report)
-        if report.rows or not report.groups:
+        if report.rows or not (report.groups or report.rule_steps):
             _print_plan_table(report.rows, report.now, show_all=everything)
         print_groups(report.groups, "plan")
+        print_steps(report.rule_steps, is_done=False, show_all=everything)
         print_last_run(config, report)
         report_row_errors(report.rows)
     return status_exit_code(report)

@@ -11,6 +11,9 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
+from rotator.cli.common.key_rule_output import (
+    print_steps,
+)
 from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
 from rotator.cli.common.state_styles import STATE_STYLES
 from rotator.cli.common.target_format import failure_to_json, target_to_json
@@ -169,6 +172,9 @@ def _print_result(result: SingleRunResult, *, force: bool) -> None:
         blocked = "an old key stays enabled" if target.status.blocked_findings else ""
         summary = ", ".join(filter(None, (summarize_actions(target.actions), blocked)))
         echo(f"{target.name}, which is not in this configuration: {summary}")
+    print_steps(result.key_rule.steps, is_done=True)
+    if pending := result.key_rule.pending:
+        echo(f"The next run continues with {pluralize(pending, 'unmanaged key')}.")
     for warning in result.warnings:
         warn(warning)
 

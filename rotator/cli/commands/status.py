@@ -8,6 +8,9 @@ from typing import Any
 import click
 
 from rotator.cli.app import CliSession
+from rotator.cli.common.key_rule_output import (
+    print_stopped_keys,
+)
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
 from rotator.cli.common.state_styles import STATE_STYLES
@@ -28,6 +31,7 @@ from rotator.cli.output import echo, is_terminal, print_json, print_table
 from rotator.config import Config
 from rotator.core.formatting import (
     format_age,
+    format_limit,
     format_names,
     format_time_ago,
     format_time_until,
@@ -91,6 +95,10 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
         print_json(
             {
                 **status_report_to_json(report, _row_to_json),
+                "stopped_keys": [
+                    {"hash": key.hash, "name": key.name, "detail": why}
+                    for key, why in report.stopped_keys
+                ],
                 "incidents": [_incident_to_json(incident) for incident in report.incidents],
                 "last_run": last_run and last_run.to_json(),
                 "stopped_schedule": report.stopped_schedule and str(report.stopped_schedule),
@@ -106,9 +114,10 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
             if report.is_audit_failing():
                 print_last_run(config, report)
         else:
-            if report.rows or not report.groups:
+            if report.rows or not (report.groups or report.unmanaged_count):
                 _print_status_table(report.rows, report.now, show_all=everything)
             print_groups(report.groups, "status")
+            _print_unmanaged_keys(config, report, show_all=everything)
             if report.customers_at_limit:
                 echo(f"{format_names(report.customers_at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
             if config.warnings:
@@ -135,6 +144,16 @@ def _print_named_targets(config: Config, report: StatusReport, *, show_all: bool
             config.locate_file(view.target.secret.path),
             show_all=show_all,
         )
+
+
+def _print_unmanaged_keys(config: Config, report: StatusReport, *, show_all: bool) -> None:
+    if not report.unmanaged_count:
+        return
+    default = "no default limit"
+    if (rule := config.key_rule) is not None and rule.limit is not None:
+        default = f"a default limit of {format_limit(rule.limit, rule.reset)}"
+    echo(f"rotator monitors {pluralize(report.unmanaged_count, 'unmanaged key')}, with {default}.")
+    print_stopped_keys(report.stopped_keys, show_all=show_all)
 
 
 def _print_unaccounted(report: UnaccountedReport, *, show_all: bool) -> None:

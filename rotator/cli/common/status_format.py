@@ -11,6 +11,9 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import report_error
+from rotator.cli.common.key_rule_output import (
+    step_to_json,
+)
 from rotator.cli.common.target_format import format_failure, list_notes, plan_to_json
 from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, is_terminal
 from rotator.config import Config
@@ -86,6 +89,7 @@ def print_global_warnings(report: StatusReport) -> None:
             report.quota_warning,
             report.attachment_error,
             report.missing_group_warning,
+            report.unmanaged_error,
         )
         if warning is not None
     ]
@@ -236,6 +240,8 @@ def status_report_to_json(
         stopped_schedule: a warning that steps are late because the daemon or the
             [schedule has stopped](schedule.md#if-the-schedule-stops)
         undelivered_alert: a warning that no destination has accepted a pending notification
+        stopped_keys: the unmanaged keys that a limit has stopped, with `hash`, `name` and `detail`
+        unmanaged_error: why the unmanaged keys could not be checked
     """
     error = str(report.openrouter_error) if report.openrouter_error is not None else None
     return {
@@ -244,11 +250,18 @@ def status_report_to_json(
         "openrouter_error": error,
         "question": report.question,
         "attached_error": report.attachment_error,
+        "unmanaged_error": report.unmanaged_error,
     }
 
 
 def plan_report_to_json(report: StatusReport) -> dict[str, Any]:
-    """Return the JSON document of ``plan``, which ``rotate --dry-run`` prints too."""
-    return status_report_to_json(
+    """Return the JSON document of ``plan``, which ``rotate --dry-run`` prints too.
+
+    Fields of plan:
+        unmanaged_changes: the pending changes of unmanaged keys. Each has `hash`, `name`, the
+            resulting `limit` and `limit_reset`, and a `change`: `limit`, `disable` or `enable`
+    """
+    document = status_report_to_json(
         report, lambda row: plan_to_json(row.view, row.plan, row.error, row.next_attachments)
     )
+    return {**document, "unmanaged_changes": [step_to_json(step) for step in report.rule_steps]}

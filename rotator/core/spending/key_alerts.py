@@ -14,7 +14,6 @@ from rotator.core.formatting import (
     short_hash,
 )
 from rotator.core.keys.model import (
-    RESET_LAG,
     IssuedKey,
     KeyLimit,
     find_invalid_reason,
@@ -24,9 +23,10 @@ from rotator.core.ledger.model import ServedKey
 from rotator.core.model.alerts import AlertSet
 from rotator.core.spending.adopted_keys import is_exemption_temporary
 from rotator.core.spending.exemptions import UNTIL_EXEMPTION_ENDS
+from rotator.core.spending.key_rule import is_near_reset
 from rotator.core.spending.limits import count_against_limit, resolve_limit
 from rotator.core.spending.thresholds import find_crossed_threshold, select_notified_threshold
-from rotator.core.target import LimitReset, Target
+from rotator.core.target import Target
 
 UNMANAGED_SUBJECT_PREFIX = "*unmanaged "
 """Followed by a workspace's id and the first digit of the key's hash.
@@ -81,7 +81,7 @@ def build_unmanaged_key_alerts(
     is_exhausted = key.limit_remaining == 0 or spent >= key.limit
     crossed = find_crossed_threshold(spent, key.limit, is_exhausted=is_exhausted)
     share = select_notified_threshold(crossed, notify_at)
-    if not share or _is_near_reset(key.limit_reset, now):
+    if not share or is_near_reset(key.limit_reset, now):
         return {}
     amounts = f"{format_money(spent)} of {format_limit(key.limit, key.limit_reset)}"
     effect = ". Its requests are rejected" if is_exhausted else ""
@@ -94,7 +94,7 @@ def build_exempt_key_alerts(
 ) -> dict[str, str]:
     """Return an alert, named after the period, if an exempt key exceeds the configured limit."""
     limit = resolve_limit(target.key, key)
-    if _is_near_reset(limit.reset, now):
+    if is_near_reset(limit.reset, now):
         return {}
     spent = count_against_limit(limit, key) or 0.0
     if limit.amount is None or spent <= limit.amount or find_invalid_reason(key, now) is not None:
@@ -122,11 +122,6 @@ def build_exempt_key_alerts(
     }
 
 
-def _is_near_reset(reset: LimitReset | None, now: datetime) -> bool:
-    """Return whether a period's counter may belong to either of two periods."""
-    return get_limit_period_start(reset, now + RESET_LAG) > now - RESET_LAG
-
-
 def _name_limit_period(limit: KeyLimit, now: datetime) -> str:
     """Return a text that changes only if the limit changes or resets."""
     since = f" {get_limit_period_start(limit.reset, now):%Y-%m-%d}" if limit.reset else ""
@@ -134,7 +129,9 @@ def _name_limit_period(limit: KeyLimit, now: datetime) -> str:
 
 
 def _name_key(key: IssuedKey) -> str:
+    return f"Unmanaged key {label_key(key)}"
+
+
+def label_key(key: IssuedKey) -> str:
     """Name a key, with a zero-width space that breaks up markup such as ``<!channel>``."""
-    return f"Unmanaged key {short_hash(key.hash)} {quote_untrusted(key.name)}".replace(
-        "<", "<\u200b"
-    )
+    return f"{short_hash(key.hash)} {quote_untrusted(key.name)}".replace("<", "<\u200b")

@@ -85,6 +85,8 @@ class DaemonState:
         spend_anomalies: the texts of the targets among them, by name, as earlier releases had them.
         key_alerts: the alerts about unmanaged and exempt keys, by subject (listing and resync jobs;
             a lost update is repeated by the next listing).
+        key_rule_error, key_rule_alerts: the last pass of the rule for unmanaged keys.
+        disabled_keys: the name of each key that this rule has disabled, and the explanation.
         customer_lists: the customer lists behind the targets (`Daemon._apply_target_set`).
         awake_seconds: how long the daemon has run while the machine was awake (timer thread). The
             times of the following attributes are on this clock.
@@ -126,6 +128,9 @@ class DaemonState:
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     key_alerts: Mapping[str, AlertSet] = field(default_factory=dict)
     customer_lists: tuple[CustomerList, ...] = ()
+    key_rule_error: str = field(default="", kw_only=True)
+    key_rule_alerts: Mapping[str, AlertSet] = field(default_factory=dict, kw_only=True)
+    disabled_keys: tuple[tuple[str, str], ...] = field(default=(), kw_only=True)
     awake_seconds: float = field(default=0.0, kw_only=True)
     last_paused_at: float = field(default=0.0, kw_only=True)
     failing_since: float | None = field(default=None, kw_only=True)

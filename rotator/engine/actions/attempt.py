@@ -59,6 +59,7 @@ from rotator.engine.observation.ledgers import parse_ledger_record
 from rotator.engine.observation.observe import Observation
 from rotator.engine.rate_limiter import WritePriority
 from rotator.engine.storage.audit import run_audited
+from rotator.engine.storage.key_records import cancel_enabling_for_adoption
 from rotator.errors import (
     CheckAndSetConflictError,
     OutcomeUnknownError,
@@ -331,6 +332,7 @@ class ActionAttempt:
                 if ledger is not None:
                     edited = record_handover_spending(self.snapshot, ledger, edited)
                     edited = apply_first_reading(self.snapshot, ledger, edited)
+                self._cancel_enabling_of_adopted_keys(ledger, edited)
                 self._write_ledger_version(edited, edit)
             except CheckAndSetConflictError:
                 self._reload_after_conflict()
@@ -342,6 +344,13 @@ class ActionAttempt:
                 self.claim_written_at = write_started_at
             return
         raise ActionFailedError(Reason.CONFLICT, is_expected=True)
+
+    def _cancel_enabling_of_adopted_keys(self, ledger: Ledger | None, edited: Ledger) -> None:
+        """Keep the rule for unmanaged keys from enabling a key, even after the target is removed."""
+        for entry in edited.list_tracked_keys():
+            key = self.snapshot.find_key(entry.hash)
+            if key is not None and key.disabled and not (ledger and ledger.tracks_key(key.hash)):
+                cancel_enabling_for_adoption(self.context, key)
 
     def change_key(
         self,

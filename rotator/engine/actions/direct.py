@@ -6,6 +6,8 @@ knows, and for leaked keys, which must be stopped even if Vault is unavailable. 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from rotator.core.keys.model import IssuedKey, KeyLimit
 from rotator.engine.context import Context
 from rotator.engine.rate_limiter import WritePriority
@@ -57,7 +59,10 @@ def set_key_disabled(
 
 
 def change_key_without_claim(
-    context: Context, key: IssuedKey, intent: KeyDisable | KeyEnable
+    context: Context,
+    key: IssuedKey,
+    intent: KeyDisable | KeyEnable,
+    precondition: Callable[[], None] = lambda: None,
 ) -> None:
     """Disable or enable a key as the intent says, audit that, and record a disable's propagation.
 
@@ -68,7 +73,10 @@ def change_key_without_claim(
     """
     disabled = isinstance(intent, KeyDisable)
     updated = run_audited(
-        context, intent, lambda: context.issuer.set_disabled(key.hash, disabled=disabled)
+        context,
+        intent,
+        lambda: context.issuer.set_disabled(key.hash, disabled=disabled),
+        precondition=precondition,
     )
     if disabled:
         record_propagation(
@@ -91,7 +99,14 @@ def set_limit_without_plan(
 ) -> None:
     """Set or remove a key's spending limit, and audit the change. `target` only labels the event."""
     context.rate_limiter.acquire(WritePriority.URGENT)
-    intent = KeyLimitSet(
+    intent = build_limit_intent(context, key, limit, target)
+    run_audited(context, intent, lambda: context.issuer.set_limit(key.hash, limit))
+
+
+def build_limit_intent(
+    context: Context, key: IssuedKey, limit: KeyLimit, target: str | None
+) -> KeyLimitSet:
+    return KeyLimitSet(
         phase=Phase.INTENT,
         op=f"{context.new_id()}/limit",
         target=target,
@@ -100,7 +115,6 @@ def set_limit_without_plan(
         limit_reset=limit.reset,
         include_byok_in_limit=limit.include_byok,
     )
-    run_audited(context, intent, lambda: context.issuer.set_limit(key.hash, limit))
 
 
 def force_delete_key(context: Context, key: IssuedKey, target: str | None) -> None:

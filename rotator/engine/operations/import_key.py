@@ -15,6 +15,7 @@ from rotator.engine.context import Context
 from rotator.engine.observation.observe import observe
 from rotator.engine.observation.secret_fields import build_observed_secret
 from rotator.engine.storage.audit import audit_command, run_audited
+from rotator.engine.storage.key_records import cancel_enabling_for_adoption
 from rotator.errors import STORE, RejectedError
 from rotator.events import SecretPublish
 from rotator.ports import SecretVersion
@@ -47,6 +48,7 @@ def import_key(
     if snapshot.observed_ledger.error or has_other_key(snapshot, key.hash):
         raise conflict
     audit_command(context, "adopt", target.name, operator, "", key.hash)
+    cancel_enabling_for_adoption(context, key)
     attempt = ActionAttempt.start(context, observation, Reason.FIRST_SEEN)
     # The secret comes first, because a ledger whose key is not in the secret retires that key.
     snapshot = replace(snapshot, secret=_write_key(attempt, current, value))

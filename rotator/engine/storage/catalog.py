@@ -15,6 +15,7 @@ from rotator.core.target import parse_customer_ref
 from rotator.engine.context import Context, log
 from rotator.engine.storage.documents import write_document
 from rotator.engine.storage.key_ages import KEY_AGES_RETENTION, list_months
+from rotator.engine.storage.key_records import HASH_DIGITS
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.engine.storage.max_age_records import digest_target_name
 from rotator.engine.storage.usage_reports import list_recent_periods
@@ -39,6 +40,7 @@ STORED_DOCUMENTS = (
     "spend/renamed",
     "spend/so-far",
     "spend/told",
+    "spend/unmanaged-$digit",
 )
 """The names of all documents under the state prefix. `_list_documents` fills in the placeholders.
 
@@ -97,6 +99,7 @@ def _list_documents(context: Context, groups: Iterable[Group]) -> Iterator[str]:
         "period": list_recent_periods(now),
         "month": list_months(now - KEY_AGES_RETENTION, now),
         "target": sorted(name for name in names if parse_customer_ref(name) is None),
+        "digit": list(HASH_DIGITS),
         "digest": [digest_target_name(target) for target in targets if target.policy.max_age],
     }
     for template in map(Template, STORED_DOCUMENTS):

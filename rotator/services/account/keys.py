@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Literal
 
@@ -17,10 +18,14 @@ from rotator.core.formatting import (
 )
 from rotator.core.keys.model import IssuedKey, KeyLimit, get_limit_period_start
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
+from rotator.core.spending.key_rule import KeyRule, KeyState, explain_disabled, is_at_limit
 from rotator.core.target import LimitReset
 from rotator.engine.actions.direct import set_key_disabled, set_unmanaged_key_limit
 from rotator.engine.context import Context
+from rotator.engine.key_rule.change import keep_disabled
+from rotator.engine.key_rule.enforcer import select_candidates
 from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
+from rotator.engine.storage.key_records import may_enable_later, read_records, update_record
 from rotator.errors import RotatorError, ServiceError
 from rotator.ports import KeyIssuer
 from rotator.services.common.account_keys import list_account_keys
@@ -58,12 +63,14 @@ class KeyListEntry:
     Attributes:
         workspace: the name of the key's workspace.
         owner: the key's owner, or None if owners could not be determined.
+        disabled_reason: why the rule for unmanaged keys has disabled the key, or "".
     """
 
     key: IssuedKey
     workspace: str
     owner: KeyOwner | None
     listed_at: datetime
+    disabled_reason: str = ""
 
     @property
     def state(self) -> str:
@@ -174,9 +181,19 @@ def list_keys_with_owners(
     runtime: Runtime, caller: Caller, *, may_skip: bool
 ) -> list[KeyListEntry]:
     """Return what `list_keys` returns for a configuration, through a runtime that is open."""
-    return _list_entries(
-        runtime.issuer, _try_find_owners(runtime, caller), caller, may_skip=may_skip
-    )
+    owners = _try_find_owners(runtime, caller)
+    entries = _list_entries(runtime.issuer, owners, caller, may_skip=may_skip)
+    disabled = select_candidates(None, (entry.key for entry in entries))
+    records = {}
+    if owners is not None and disabled:
+        with suppress(ServiceError):  # The listing is useful without the explanations.
+            records = read_records(runtime.context(), disabled)
+    return [
+        replace(entry, disabled_reason=explain_disabled(entry.key, record, entry.listed_at))
+        if (record := records.get(entry.key.hash))
+        else entry
+        for entry in entries
+    ]
 
 
 def change_key_state(
@@ -189,7 +206,7 @@ def change_key_state(
 
     If the key already is in the requested state, return `changed=False` without asking for
     confirmation or checking its owner. A key of another installation counts as belonging to a
-    target.
+    target. A key that is disabled only until its limit resets does not count as disabled.
 
     Args:
         confirm: called before a key is disabled. Enabling a key needs no confirmation.
@@ -203,14 +220,33 @@ def change_key_state(
     mode = Mode.KEYS_DISABLE if request.disabled else Mode.KEYS_ENABLE
     with open_runtime(config, mode, caller) as runtime:
         entry = select_entry(runtime.issuer, request.hash_prefix, caller, accepts_name=False)
-        if entry.key.disabled is request.disabled:
+        key = entry.key
+        has_rule = config.unmanaged_keys is not None
+        is_pending = may_enable_later(runtime.context(asks=False), key, has_rule=has_rule)
+        if key.disabled is request.disabled and not is_pending:
             return KeyStateResult(entry.key, changed=False)
         if request.disabled and not confirm(entry):
             raise CancelledError
         context = _begin_change(runtime, entry.key, mode)
         set_key_disabled(context, entry.key, disabled=request.disabled, by=current_operator())
+        if request.disabled:
+            _keep_disabled(context, key, has_rule=has_rule)
+        elif is_pending or (has_rule and is_at_limit(key)):
+            state = KeyState.EXEMPT if is_at_limit(key) else KeyState.ENABLED
+            update_record(context, key.hash, lambda old, now: replace(old, state=state, since=now))
     seconds = context.propagation.remaining_seconds(context.clock.monotonic())
     return KeyStateResult(entry.key, changed=True, propagation_seconds=seconds)
+
+
+def _keep_disabled(context: Context, key: IssuedKey, *, has_rule: bool) -> None:
+    try:
+        if may_enable_later(context, key, has_rule=has_rule):
+            keep_disabled(context, key.hash)
+    except ServiceError as error:
+        raise RotatorError(
+            f"{short_hash(key.hash)} is disabled, but may be enabled when its limit resets: "
+            f"{error}. Run the command again, or delete the key in OpenRouter's console"
+        ) from None
 
 
 def change_key_limit(
@@ -227,6 +263,15 @@ def change_key_limit(
     """
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
         entry = select_entry(runtime.issuer, request.reference, caller, accepts_name=True)
+        rule = config.key_rule or KeyRule()
+        if request.amount is None and rule.limit is not None and rule.covers(entry.key):
+            _ensure_unused(
+                find_owners(*runtime.load_targets(runtime.context())), entry.key, Mode.KEYS_LIMIT
+            )
+            raise InvalidRequestError(
+                "the next run would give the key the default limit: first run "
+                f"`rotator keys limit --except {short_hash(entry.key.hash)}`"
+            )
         if caller.has_terminal:  # do not ask about a change that would then be refused
             owners = find_owners(*runtime.load_targets(runtime.context()))
             _ensure_unused(owners, entry.key, Mode.KEYS_LIMIT)
@@ -235,6 +280,8 @@ def change_key_limit(
         context = _begin_change(runtime, entry.key, Mode.KEYS_LIMIT)
         limit = request.resolve_limit(entry.key)
         set_unmanaged_key_limit(context, entry.key, limit, by=current_operator())
+        if rule.limit is not None:  # The limit is the operator's, even if it equals the default.
+            update_record(context, entry.key.hash, lambda old, _: replace(old, limits=()))
     return entry.key
 
 

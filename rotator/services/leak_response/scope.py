@@ -32,6 +32,7 @@ class LeakScope:
         audit_path: the audit file, which records the former owners of deleted keys, or None.
         needs_adoption: whether the store is unusable until an operator says who owns the keys.
         runtime: the connections, or None without a configuration or without the store.
+        has_key_rule: whether the configuration has a rule for unmanaged keys.
     """
 
     context: Context
@@ -45,6 +46,7 @@ class LeakScope:
     audit_path: Path | None = None
     needs_adoption: bool = False
     runtime: Runtime | None = None
+    has_key_rule: bool = False
 
 
 @contextmanager
@@ -81,6 +83,7 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
             audit_path=config.audit.path,
             needs_adoption=needs_adoption,
             runtime=runtime if has_vault else None,
+            has_key_rule=config.unmanaged_keys is not None,
         )
 
 

@@ -17,14 +17,17 @@ from rotator.core.keys.leak_response import (
     RetireStrategy,
     choose_stop_strategy,
 )
+from rotator.core.keys.owner import KeyRole
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.direct import force_delete_key, set_key_disabled
+from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.observation.peer_ledgers import observe_stale_peers
 from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.audit import audit_command
+from rotator.engine.storage.key_records import may_enable_later
 from rotator.errors import ServiceError
 from rotator.services.common.connection import current_operator
 from rotator.services.leak_response.identify import IdentifiedKey
@@ -54,6 +57,36 @@ def interrupted_result(leak: LeakAssessment) -> StopResult:
     if leak.works:
         detail = f"{detail} {_STILL_WORKS}"
     return StopResult(stopped=not leak.works, detail=detail, interrupted=True)
+
+
+def may_be_enabled(scope: LeakScope, key: IdentifiedKey) -> bool:
+    """Return whether the rule for unmanaged keys may enable the key after it is stopped."""
+    leak = key.leak
+    if not (leak.has_configuration and leak.is_listed):
+        return False
+    if leak.owner.role in (KeyRole.SERVED, KeyRole.OLD):
+        return False
+    return may_enable_later(scope.context, key.issued, has_rule=scope.has_key_rule)
+
+
+def make_permanent(scope: LeakScope, key: IdentifiedKey, result: StopResult) -> StopResult:
+    """Cancel a stopped key's pending enabling. If that fails, the key does not count as stopped."""
+    is_deleted = bool(result.targets_without_key)
+    if not result.stopped or is_deleted or not may_be_enabled(scope, key):
+        return result
+    try:
+        if not key.leak.works:
+            audit_command(scope.context, "leaked", None, current_operator(), key=key.issued.hash)
+        keep_disabled(scope.context, key.issued.hash)
+    except ServiceError as error:
+        detail = f"The key is disabled, but may be enabled when its limit resets: {error}."
+        return replace(
+            result,
+            stopped=False,
+            propagation_seconds=0.0,
+            detail=f"{detail} {MANUAL_DELETE_ADVICE}",
+        )
+    return replace(result, detail=result.detail or "The key stays disabled when its limit resets.")
 
 
 class KeyStopper:

@@ -52,7 +52,12 @@ from rotator.services.leak_response.scope import (
     open_configured_scope,
     open_standalone_scope,
 )
-from rotator.services.leak_response.stop import KeyStopper, interrupted_result
+from rotator.services.leak_response.stop import (
+    KeyStopper,
+    interrupted_result,
+    make_permanent,
+    may_be_enabled,
+)
 
 _INTERRUPTED = UnresolvedCandidate("", KeyVerdict.NOT_CHECKED, "interrupted")
 
@@ -234,15 +239,19 @@ class _LeakWorkflow:
     def _confirm_short_id(self, key: IdentifiedKey) -> bool:
         """Return whether the operator confirms the key, or there is nothing to change."""
         is_harmless = isinstance(choose_stop_strategy(key.leak), NoActionStrategy)
-        return is_harmless or self._confirm(ConfirmShortId())
+        return (is_harmless and not may_be_enabled(self._scope, key)) or self._confirm(
+            ConfirmShortId()
+        )
 
     def _confirm_and_stop(self, key: IdentifiedKey, *, incidental: bool) -> StopResult:
         """Stop an identified key if the operator confirms. `incidental` is as for `_handle`."""
-        if incidental and not key.leak.works:
+        if incidental and not key.leak.works and not may_be_enabled(self._scope, key):
             return StopResult(stopped=True)
         if incidental and not self._confirm(ConfirmHashLeaked()):
             return StopResult(stopped=False, detail=_HASH_ONLY_DETAIL, needs_attention=True)
-        return KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
+        result = KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
+        with self._callbacks.defer_interrupts():
+            return make_permanent(self._scope, key, result)
 
 
 def _describe_unconfirmed_short_id(key: IdentifiedKey) -> StopResult:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from rotator.config import Config
 from rotator.core.ledger.model import FailureRecord
@@ -12,10 +12,12 @@ from rotator.core.model.health import Attempt, assess_health
 from rotator.core.planner.status import TargetStatus
 from rotator.core.spending.key_alerts import build_anomaly_alerts
 from rotator.daemon.expiry_alerts import collect_expiry_alerts
+from rotator.daemon.key_rule import RULE_FAILURE, collect_rule_alerts
 from rotator.daemon.notifications import notify_operator_action_required, notify_run_result
 from rotator.daemon.once import run_once
 from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
+from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.spend_monitor import collect_key_alerts, poll_credit
@@ -35,6 +37,10 @@ from rotator.wiring import Runtime
 from rotator.wiring.alert_records import identify_configuration, locate_alert_file
 from rotator.wiring.mode import Mode
 from rotator.wiring.ping import ping_if_configured
+from rotator.wiring.removed_limits import read_current_rule
+
+_KEY_RULE_SECONDS = 300.0
+"""How long a run changes unmanaged keys, so that thousands of them do not hold up the next run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +77,7 @@ class SingleRunResult:
         management_key_rejected: whether OpenRouter rejected the management key.
         pending_rotations: the targets whose forced rotation has failed or would have to wait.
         can_work: whether the run has shown that rotator can do its job.
+        key_rule: what the rule for unmanaged keys did.
     """
 
     targets: tuple[ReconciledTarget, ...]
@@ -81,6 +88,7 @@ class SingleRunResult:
     management_key_rejected: bool
     pending_rotations: tuple[str, ...]
     can_work: bool
+    key_rule: RuleReport = field(default_factory=RuleReport, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,8 +173,12 @@ def _reconcile_and_notify(
         credit = poll_credit(context)
     snapshots = [report.snapshot for report in run.reports.values() if report.snapshot]
     unmanaged = config.openrouter.warn_unmanaged_keys
+    key_rule = RuleReport()
     anomalies = []
     if run.account is not None:
+        key_rule = RuleEnforcer(context, lambda: read_current_rule(config)).run(
+            run.account.keys, is_complete=run.account.is_complete, seconds=_KEY_RULE_SECONDS
+        )
         anomalies = poll_spend_anomalies(context, snapshots, run.account, unmanaged=unmanaged)
     liveness = write_liveness(
         context, rules_digest=config.rules, is_daemon=False, is_unattended=not caller.has_terminal
@@ -184,7 +196,9 @@ def _reconcile_and_notify(
                 run.account,
                 unmanaged=unmanaged,
                 notify_at=config.openrouter.notify_at,
+                rule=config.key_rule,
             )
+            key_alerts |= collect_rule_alerts(context, key_rule)
             key_alerts |= build_anomaly_alerts(anomalies, run.account.started_at)
             key_expires_at = None
             with suppress(ServiceError):
@@ -208,6 +222,7 @@ def _reconcile_and_notify(
     credit_warnings = (
         credit.build_alerts().values() if credit is not None and credit.is_exhausted else ()
     )
+    rule_warnings = [f"{RULE_FAILURE}: {key_rule.error}"] if key_rule.error else []
     return SingleRunResult(
         targets=tuple(
             _summarize(run.reports[target.name]) for target in targets if target.name in run.reports
@@ -217,7 +232,8 @@ def _reconcile_and_notify(
             for _, report in sorted(run.others.items())
             if summarize_actions(report.executed_actions) or report.status.blocked_findings
         ),
-        warnings=(*roster_warnings, *credit_warnings),
+        warnings=(*roster_warnings, *credit_warnings, *rule_warnings),
+        key_rule=key_rule,
         listing_error=run.listing_failed,
         interrupted=run.stopped,
         management_key_rejected=is_key_rejected,

@@ -37,6 +37,7 @@ from rotator.services.status.customers import (
 )
 from rotator.services.status.observation import check_targets, observe_targets, preview_targets
 from rotator.services.status.report import StatusReport, StatusRow, get_sort_key
+from rotator.services.status.unmanaged_keys import add_unmanaged_keys
 from rotator.wiring import Runtime
 from rotator.wiring.alert_records import identify_configuration
 from rotator.wiring.mode import Mode
@@ -190,6 +191,7 @@ def _build_status_report(
     if names:
         return replace(report, customer_settings=find_customer_settings(runtime, names))
     report = summarize_customers(runtime, context, report, warn, observes_all=observes_all)
+    report = add_unmanaged_keys(context, config, report, preview=request.preview)
     return report if request.preview else _add_unconfigured_targets(context, config, report)
 
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
 from rotator.core.customers.settings import Customer
 from rotator.core.keys.attachments import Attachment
+from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.unaccounted import UnaccountedReport
 from rotator.core.model.actions import Plan
 from rotator.core.model.incidents import Incident
@@ -15,6 +16,7 @@ from rotator.core.model.liveness import LastRun, RunDescription
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.credit import CreditBalance
+from rotator.core.spending.key_rule import RuleStep
 from rotator.core.target import AccessState, Target
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import Problem, ServiceError
@@ -105,6 +107,10 @@ class StatusReport:
             schedule has stopped, or None.
         unaccounted: in `status`, the keys near a target that rotator does not manage.
         undelivered_alert: in `status`, a warning that a notification has reached nobody, or None.
+        unmanaged_count: in `status`, the number of unmanaged keys, if they were checked.
+        stopped_keys: those of them that a limit has stopped, each with the explanation.
+        rule_steps: in `plan`, the pending changes of unmanaged keys.
+        unmanaged_error: why the unmanaged keys could not be checked, or None.
     """
 
     rows: list[StatusRow]
@@ -128,6 +134,10 @@ class StatusReport:
     stopped_schedule: Problem | None = None
     unaccounted: UnaccountedReport = field(default_factory=UnaccountedReport, kw_only=True)
     undelivered_alert: Problem | None = field(default=None, kw_only=True)
+    unmanaged_count: int = field(default=0, kw_only=True)
+    stopped_keys: Sequence[tuple[IssuedKey, str]] = field(default=(), kw_only=True)
+    rule_steps: Sequence[RuleStep] = field(default=(), kw_only=True)
+    unmanaged_error: str | None = field(default=None, kw_only=True)
 
     def throttled_until(self) -> datetime | None:
         """Return when the last target that got an HTTP 429 will retry, or None if none waits."""

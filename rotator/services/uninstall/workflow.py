@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from rotator.config import Config
@@ -13,6 +13,7 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import compute_stage
+from rotator.core.spending.key_rule import KeyRecord
 from rotator.engine.context import Context, ledger_document_name, walk_documents
 from rotator.engine.observation.known_files import store_known_files
 from rotator.engine.observation.ledgers import read_ledger
@@ -20,6 +21,7 @@ from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import resync
 from rotator.engine.storage.audit import audit_command, build_store_intent, run_audited
+from rotator.engine.storage.key_records import read_records
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, read_last_run, require_stopped_daemon
 from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT, sync_write_count
 from rotator.errors import OperatorActionRequiredError, RotatorError
@@ -33,6 +35,7 @@ from rotator.services.common.connection import (
 from rotator.services.common.errors import CancelledError
 from rotator.services.common.selection import config_entry_name
 from rotator.services.schedule.remove import describe_removable, remove_schedule
+from rotator.services.uninstall.disabled_keys import enable_disabled_keys
 from rotator.services.uninstall.remaining_keys import (
     OldKeyEntry,
     RemainingKey,
@@ -72,6 +75,7 @@ class UninstallPlan:
         served_targets: targets that have a served key, which stays.
         deactivated_targets: targets whose served key is disabled.
         expirations: by target, when its served key expires, if it does.
+        unmanaged_keys: by hash, what the rule for unmanaged keys has done.
     """
 
     document_count: int
@@ -82,6 +86,7 @@ class UninstallPlan:
     served_targets: tuple[str, ...]
     deactivated_targets: tuple[str, ...]
     expirations: Mapping[str, datetime]
+    unmanaged_keys: Mapping[str, KeyRecord] = field(default_factory=dict, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +214,7 @@ def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> Unins
         served_targets=tuple(served),
         deactivated_targets=tuple(name for name in served if ledgers[name].paused is not None),
         expirations={name: key.expires_at for name, key in served.items() if key.expires_at},
+        unmanaged_keys=read_records(context),
     )
 
 
@@ -248,6 +254,7 @@ def _execute_plan(
     workers = runtime.config.daemon.workers
     runtime.audit_start(context)
     audit_command(context, "uninstall", None, current_operator())
+    enable_disabled_keys(runtime, context, caller)
     if plan.has_liveness_record:
         _remove_old_keys(context, workers, caller, callbacks)
     documents = _list_documents(runtime.ledgers)

@@ -156,6 +156,14 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
             yield "", "applies from the next run at the latest"
     elif target.confirms_limit:
         yield "Limit", "unchanged, and enforced from the next run"
+    elif (
+        target.origin is TargetOrigin.NEW
+        and not target.removes_limit
+        and target.key
+        and target.key.limit is not None
+    ):
+        inherited = format_limit(target.key.limit, target.key.limit_reset)
+        yield "Limit", f"each new key inherits {inherited}; change that with --limit"
     if target.has_work:
         for file in target.other_files:
             yield (

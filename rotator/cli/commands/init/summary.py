@@ -92,14 +92,21 @@ def print_next_steps(
 def print_monitoring_next_steps(
     file: Path, access: OpenRouterAccess, listen: str, *, config_is_found: bool
 ) -> None:
-    """Print the command that shows the account, after ``init --monitor``."""
+    """Print the commands that show and protect the account, after ``init --monitor``."""
     echo()
     echo("Next, run:")
     echo()
     _print_exports(file, access, config_is_found=config_is_found)
     echo(f"  rotator run    # then open http://{listen}", wrap=False)
     echo()
-    echo("To be notified of limits and unusual spending, see `rotator docs monitoring`.")
+    echo("To protect the account:")
+    echo()
+    for line in (
+        "rotator keys limit --default 50/month   # cap every key that has no limit",
+        "rotator notify add                      # get notified of limits and surges",
+        "rotator service install                 # keep running, without the page",
+    ):
+        echo(f"  {line}", wrap=False)
 
 
 def _print_exports(file: Path, access: OpenRouterAccess, *, config_is_found: bool) -> None:

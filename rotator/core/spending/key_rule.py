@@ -1,0 +1,234 @@
+"""The rule for unmanaged keys: a default limit, and disabling a key at its limit.
+
+`plan_step` decides from the rule, one key, and the record of what the rule did to that key. The
+caller must establish that no target has the key.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from enum import StrEnum
+
+from rotator.core.formatting import format_limit, format_until_reset, short_hash
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import RESET_LAG, IssuedKey, KeyLimit, get_limit_period_end
+from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
+from rotator.core.spending.limits import count_against_limit
+from rotator.core.target import LimitReset
+
+_LATE_REQUEST_PERIOD = timedelta(hours=1)
+"""How long after a revocation an earlier request to enable the key may still take effect."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyRule:
+    """The ``[unmanaged_keys]`` table. An empty rule undoes what earlier rules did.
+
+    Attributes:
+        keeps_limits: whether all limits stay as they are, as in an uninstallation.
+    """
+
+    limit: float | None = None
+    reset: LimitReset | None = None
+    disables: bool = False
+    exceptions: frozenset[str] = frozenset()
+    keeps_limits: bool = False
+
+    def covers(self, key: IssuedKey) -> bool:
+        return key.hash not in self.exceptions and parse_marker(key.name) is None
+
+    def should_disable(self, key: IssuedKey) -> bool:
+        return self.disables and bool(key.limit) and is_at_limit(key) and self.covers(key)
+
+
+class KeyState(StrEnum):
+    """Who last disabled or enabled a key. The values are stored."""
+
+    UNTOUCHED = "untouched"
+    DISABLED = "disabled"
+    """The rule has disabled the key, or is about to. Only such a key is ever enabled."""
+    ENABLED = "enabled"
+    EXEMPT = "exempt"
+    """An operator has enabled the key at its limit, which lasts until the reset."""
+    REVOKED = "revoked"
+    """An operator has just revoked the key, so it is disabled again if it is found enabled."""
+    IN_DOUBT = "in_doubt"
+    """The record is damaged or from a backup, so it may lack a revocation."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyRecord:
+    """What the rule has done to one key.
+
+    Attributes:
+        limits: the limit that the rule set. During a change, both the old and the new one.
+        capped_at: when the rule last found the key without a limit.
+        changed_at: when the rule last changed the key.
+        since: when `state` began.
+        claim: identifies the change that a process is making, until `claimed_until`.
+    """
+
+    limits: tuple[KeyLimit, ...] = ()
+    capped_at: datetime = MIN_TIMESTAMP
+    changed_at: datetime = MIN_TIMESTAMP
+    state: KeyState = KeyState.UNTOUCHED
+    since: datetime = MIN_TIMESTAMP
+    claim: str = ""
+    claimed_until: datetime = MIN_TIMESTAMP
+
+    def without_claim(self) -> KeyRecord:
+        return replace(self, claim="", claimed_until=MIN_TIMESTAMP)
+
+
+NO_RECORD = KeyRecord()
+
+
+@dataclass(frozen=True, slots=True)
+class RuleStep:
+    """The next step for a key: a new `limit`, a new value of `disabled`, or only a new record.
+
+    Attributes:
+        intention: the record to store before the change. It is right whether or not that happens.
+        result: the record to store afterwards.
+    """
+
+    key: IssuedKey
+    intention: KeyRecord
+    result: KeyRecord
+    limit: KeyLimit | None = None
+    disabled: bool | None = None
+
+    @property
+    def changes_key(self) -> bool:
+        return self.limit is not None or self.disabled is not None
+
+    @property
+    def changed_key(self) -> IssuedKey:
+        """The key as it will be after the step."""
+        if (limit := self.limit) is not None:
+            return replace(
+                self.key, limit=limit.amount, limit_reset=limit.reset, limit_remaining=None
+            )
+        return self.key if self.disabled is None else replace(self.key, disabled=self.disabled)
+
+
+def plan_step(
+    rule: KeyRule | None,
+    key: IssuedKey,
+    record: KeyRecord,
+    now: datetime,
+    hold: timedelta = timedelta(),
+) -> RuleStep | None:
+    """Return the next step for a key that no target has, or None if there is nothing to do.
+
+    Args:
+        rule: None if this configuration has no rule. Another configuration may have one, so the
+            limits stay, and a disabled key is enabled only when that is due.
+        hold: how long a change stands before a different rule may undo it.
+    """
+    if not key.limits_known or parse_marker(key.name) is not None:
+        return None
+    current = _update_record(key, record, now)
+    step = None
+    if key.expires_at is None or now < key.expires_at:
+        is_held = bool(hold) and now - current.changed_at < hold
+        if current.state is KeyState.REVOKED and not key.disabled:
+            return RuleStep(key, current, current, disabled=True)
+        if rule is not None and not rule.keeps_limits and not (is_held and current.limits):
+            step = _plan_limit(rule, key, current, now)
+        step = step or _plan_state(rule, key, current, now, is_held=is_held)
+    return step or (RuleStep(key, current, current) if current != record else None)
+
+
+def _update_record(key: IssuedKey, record: KeyRecord, now: datetime) -> KeyRecord:
+    """Drop what the key contradicts, such as a limit that somebody else has changed."""
+    state = record.state
+    has_expired = key.expires_at is not None and key.expires_at <= now
+    if state in (KeyState.DISABLED, KeyState.IN_DOUBT) and (has_expired or not key.disabled):
+        state = KeyState.ENABLED
+    elif state is KeyState.REVOKED and key.disabled and now - record.since > _LATE_REQUEST_PERIOD:
+        state = KeyState.UNTOUCHED
+    limits = tuple(limit for limit in record.limits if limit.matches_key(key))
+    return replace(record.without_claim(), limits=limits, state=state)
+
+
+def _plan_limit(rule: KeyRule, key: IssuedKey, record: KeyRecord, now: datetime) -> RuleStep | None:
+    if rule.limit is None or not rule.covers(key):
+        no_limit = KeyLimit(None, None, key.include_byok_in_limit)
+        result = replace(record, limits=())
+        return RuleStep(key, record, result, no_limit) if record.limits else None
+    limit = KeyLimit(rule.limit, rule.reset, key.include_byok_in_limit)
+    if key.limit is None and (not key.disabled or record.state is KeyState.DISABLED):
+        record = replace(record, capped_at=now)
+    elif not record.limits or limit in record.limits:
+        return None
+    intention = replace(record, limits=(*record.limits, limit))
+    return RuleStep(key, intention, replace(record, limits=(limit,), changed_at=now), limit)
+
+
+def _plan_state(
+    rule: KeyRule | None, key: IssuedKey, record: KeyRecord, now: datetime, *, is_held: bool
+) -> RuleStep | None:
+    if record.state is KeyState.DISABLED:
+        has_ended = rule is not None and not (rule.disables and rule.covers(key)) and not is_held
+        if has_ended or not is_at_limit(key) or has_reset(key, record.since, now):
+            return RuleStep(key, record, replace(record, state=KeyState.ENABLED), disabled=False)
+        return None
+    if key.disabled or rule is None or not rule.should_disable(key):
+        return None
+    is_exempt = record.state is KeyState.EXEMPT and not has_reset(key, record.since, now)
+    if is_exempt or is_near_reset(key.limit_reset, now):
+        return None
+    disabled = replace(record, state=KeyState.DISABLED, since=now, changed_at=now)
+    return RuleStep(key, disabled, disabled, disabled=True)
+
+
+def preview_steps(
+    rule: KeyRule | None, key: IssuedKey, record: KeyRecord, now: datetime
+) -> list[RuleStep]:
+    """Return the changes that are due for a key: at most one of its limit, and one of its state."""
+    first = plan_step(rule, key, record, now)
+    if first is None or not first.changes_key:
+        return []
+    second = plan_step(rule, first.changed_key, first.result, now) if first.limit else None
+    return [first, second] if second is not None and second.changes_key else [first]
+
+
+def is_at_limit(key: IssuedKey) -> bool:
+    limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+    spent = count_against_limit(limit, key) or 0.0
+    return key.limit is not None and (key.is_limit_exhausted or spent >= key.limit)
+
+
+def is_near_reset(reset: LimitReset | None, now: datetime) -> bool:
+    """Return whether a period's counter may belong to either of two periods."""
+    resets_at = get_limit_period_end(reset, now - RESET_LAG)
+    return resets_at is not None and resets_at <= now + RESET_LAG
+
+
+def has_reset(key: IssuedKey, since: datetime, now: datetime) -> bool:
+    """Return whether the key's limit has reset, even if its counters do not show that yet."""
+    resets_at = _find_reset(key, since)
+    return resets_at is not None and resets_at + RESET_LAG <= now
+
+
+def _find_reset(key: IssuedKey, after: datetime) -> datetime | None:
+    return get_limit_period_end(key.limit_reset, after) if key.limit else None
+
+
+def explain_disabled(key: IssuedKey, record: KeyRecord, now: datetime) -> str:
+    """Return why the rule has disabled a key and until when, as a sentence's predicate, or ""."""
+    if key.disabled and record.state is KeyState.IN_DOUBT:
+        return (
+            "stays disabled, because its record is restored or damaged, and may lack a revocation. "
+            f"Unless the key was revoked, run `rotator keys enable {short_hash(key.hash)}`"
+        )
+    if not key.disabled or record.state is not KeyState.DISABLED:
+        return ""
+    if key.limit is None or not is_at_limit(key) or has_reset(key, record.since, now):
+        return "was disabled at its limit, and is due to be enabled by the next run"
+    return (
+        f"is disabled {format_until_reset(_find_reset(key, record.since))}, because it has reached "
+        f"its limit of {format_limit(key.limit, key.limit_reset)}"
+    )

@@ -1,0 +1,214 @@
+"""Applies the rule to a key listing. Only a key that needs a step costs a request to OpenRouter."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
+from math import inf
+
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey
+from rotator.core.spending.key_rule import NO_RECORD, KeyRecord, KeyRule, RuleStep, plan_step
+from rotator.engine.context import Context
+from rotator.engine.key_rule.change import change_key
+from rotator.engine.key_rule.ownership import UnknownOwnersError, find_target_keys
+from rotator.engine.rate_limiter import WritePriority
+from rotator.engine.storage.key_records import read_record, read_records, update_record
+from rotator.engine.storage.write_quota import sync_write_count
+from rotator.errors import (
+    AuditUnavailableError,
+    RejectedError,
+    ServiceError,
+    ShutdownRequestedError,
+    TransientError,
+)
+
+_HOLD = timedelta(hours=1)
+"""Keeps two copies of a configuration with different rules from using up the write quota."""
+
+_CHANGES_PER_QUOTA_SYNC = 20
+_MAX_QUIET_WAIT_SECONDS = 600.0
+
+_SCAN_LIFETIME_FACTOR = 10
+"""A scan of the targets is used for this many times its duration, which bounds the store's load."""
+
+
+@dataclass(slots=True)
+class RuleReport:
+    """The result of one pass, with the keys and their records as they are afterwards.
+
+    Attributes:
+        skipped: the keys that a target has, or whose change OpenRouter has rejected.
+        pending: how many keys still need a step.
+        error: the last failure, or "".
+    """
+
+    keys: dict[str, IssuedKey] = field(default_factory=dict)
+    records: dict[str, KeyRecord] = field(default_factory=dict)
+    steps: list[RuleStep] = field(default_factory=list)
+    skipped: set[str] = field(default_factory=set)
+    pending: int = 0
+    error: str = ""
+
+
+def select_candidates(rule: KeyRule | None, keys: Iterable[IssuedKey]) -> dict[str, IssuedKey]:
+    """Return the keys that may need a step. Without a rule, most accounts have none."""
+    return {
+        key.hash: key
+        for key in keys
+        if (rule is not None or key.disabled) and parse_marker(key.name) is None
+    }
+
+
+class RuleEnforcer:
+    """One pass over the keys. Failures are reported, not raised, and the next pass continues."""
+
+    def __init__(
+        self,
+        context: Context,
+        get_rule: Callable[[], KeyRule | None],
+        *,
+        hold: timedelta = _HOLD,
+        skipped: Iterable[str] = (),
+    ) -> None:
+        """`get_rule` is called before each change, because a command may end the rule meanwhile."""
+        self._context = context
+        self._get_rule = get_rule
+        self._hold = hold
+        self._report = RuleReport(skipped=set(skipped))
+        self._target_keys: set[str] = set()
+        self._rescan_at = -inf
+
+    def run(
+        self,
+        keys: Mapping[str, IssuedKey],
+        *,
+        is_complete: bool = False,
+        seconds: float = inf,
+        start_task: Callable[[int], Callable[[], None]] = lambda _: lambda: None,
+    ) -> RuleReport:
+        """Take the steps that are due, for about `seconds`. `is_complete` is as in a listing."""
+        context = self._context
+        report = self._report
+        rule = self._get_rule()
+        report.keys = select_candidates(rule, keys.values())
+        try:
+            report.records = read_records(context, report.keys)
+            due = self._list_due(rule)
+            # If no recorded key is listed, the management key may be that of another account.
+            if is_complete and report.records.keys() & keys.keys():
+                due += report.records.keys() - keys.keys()
+            report.pending = len(due)
+            deadline = inf
+            finish_key = start_task(len(due))
+            for key_hash in due:
+                if context.is_stopping() or context.clock.monotonic() > deadline:
+                    break
+                self._try_advance(key_hash)
+                finish_key()
+                # The first key does not count, because it includes the scan of the targets.
+                deadline = min(deadline, context.clock.monotonic() + seconds)
+        except (ShutdownRequestedError, _BusyError):
+            pass
+        except (ServiceError, AuditUnavailableError, UnknownOwnersError) as error:
+            if rule is not None or report.records:
+                report.error = str(error)
+        return report
+
+    def _list_due(self, rule: KeyRule | None) -> list[str]:
+        """Return the keys to enable or disable, and then the others, the largest spender first."""
+        report = self._report
+        now = self._context.clock.now()
+        ranks = {}
+        for key_hash in report.keys.keys() - report.skipped:
+            key = report.keys[key_hash]
+            record = report.records.get(key_hash, NO_RECORD)
+            if self._context.fleet.index.is_tracked_by_configured_target(key_hash):
+                if record != NO_RECORD:
+                    ranks[key_hash] = (False, 0.0, key_hash)
+            elif step := plan_step(rule, key, record, now, self._hold):
+                ranks[key_hash] = (step.disabled is None, -(key.credits.monthly or 0.0), key_hash)
+        return sorted(ranks, key=ranks.__getitem__)
+
+    def _try_advance(self, key_hash: str) -> None:
+        try:
+            if self._advance(key_hash):
+                self._report.pending -= 1
+        except RejectedError as error:
+            if error.is_store_error:
+                raise
+            self._report.error = str(error)  # One key must not keep the others unlimited.
+            self._report.skipped.add(key_hash)
+
+    def _advance(self, key_hash: str) -> bool:
+        """Take a key's steps. Return False if another process is changing the key."""
+        context = self._context
+        report = self._report
+        if self._skip_if_owned(key_hash):
+            return True
+        # The listing may be old. The record is read first, so that the key is at least as recent.
+        record = report.records[key_hash] = read_record(context, key_hash)
+        if context.clock.now() < record.claimed_until:
+            return False
+        if (key := context.issuer.get(key_hash)) is None:
+            report.keys.pop(key_hash, None)
+            self._replace_record(key_hash, NO_RECORD)
+            return True
+        report.keys[key_hash] = key
+        while step := self._plan(report.keys[key_hash], report.records[key_hash]):
+            if not step.changes_key:
+                self._replace_record(key_hash, step.result)
+                break
+            self._wait_for_permit(step)
+            if self._skip_if_owned(key_hash):
+                break
+            with context.fleet.shutdown.track_change():
+                if (step := change_key(context, key_hash, self._plan)) is None:
+                    return False
+            report.steps.append(step)
+            report.keys[key_hash] = step.changed_key
+            report.records[key_hash] = step.result
+            if step.limit is None:  # Only a new limit can make a further step due.
+                break
+        return True
+
+    def _plan(self, key: IssuedKey, record: KeyRecord) -> RuleStep | None:
+        return plan_step(self._get_rule(), key, record, self._context.clock.now(), self._hold)
+
+    def _replace_record(self, key_hash: str, new: KeyRecord) -> None:
+        """Store a record, unless another process has changed it since it was read."""
+        if (known := self._report.records.get(key_hash, NO_RECORD)) != new:
+            self._report.records[key_hash] = update_record(
+                self._context, key_hash, lambda stored, _: new if stored == known else stored
+            )
+
+    def _skip_if_owned(self, key_hash: str) -> bool:
+        """Return whether a target has the key, whose limit and state are then the target's."""
+        context = self._context
+        is_tracked = context.fleet.index.is_tracked_by_configured_target(key_hash)
+        if not is_tracked and (started_at := context.clock.monotonic()) >= self._rescan_at:
+            self._target_keys = find_target_keys(context)
+            duration = context.clock.monotonic() - started_at
+            self._rescan_at = started_at + _SCAN_LIFETIME_FACTOR * duration
+        if not is_tracked and key_hash not in self._target_keys:
+            return False
+        self._replace_record(key_hash, NO_RECORD)
+        self._report.skipped.add(key_hash)
+        return True
+
+    def _wait_for_permit(self, step: RuleStep) -> None:
+        """Queue behind sign-ups. A flood of new limits leaves quota for disabling and enabling."""
+        if len(self._report.steps) % _CHANGES_PER_QUOTA_SYNC == 0:
+            sync_write_count(self._context)
+        priority = WritePriority.SCHEDULED if step.limit else WritePriority.ACCESS_ENDED
+        try:
+            self._context.rate_limiter.acquire(priority)
+        except TransientError as error:
+            if (error.retry_after or 0.0) > _MAX_QUIET_WAIT_SECONDS:
+                raise
+            raise _BusyError from None
+
+
+class _BusyError(Exception):
+    """More urgent writes are queued, which ends the pass without a failure."""

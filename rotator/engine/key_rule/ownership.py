@@ -1,0 +1,72 @@
+"""Finds the keys that the rule must skip, because a target of this store has them."""
+
+from __future__ import annotations
+
+from rotator.core.target import SecretRef
+from rotator.engine.context import Context
+from rotator.engine.fleet.key_index import build_unconfigured_target
+from rotator.engine.observation.known_files import read_optional_record
+from rotator.engine.observation.ledgers import observe_ledger, walk_ledger_names
+from rotator.errors import RejectedError, RotatorError, ServiceError
+
+
+class UnknownOwnersError(RotatorError):
+    """Any key may belong to a target, so the rule must change none."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(f"cannot tell which keys belong to targets: {cause}")
+
+
+def find_target_keys(context: Context) -> set[str]:
+    """Return the hashes in all ledgers and targets' secrets, also those of other configurations.
+
+    Raises:
+        UnknownOwnersError: anything could not be read.
+    """
+    if not context.fleet.index.is_complete:
+        raise UnknownOwnersError("a target or a customer list is unreadable: run `rotator check`")
+    try:
+        hashes: set[str] = set()
+        for name in _list_ledgers(context):
+            hashes |= _read_ledger_keys(context, name)
+        for target in context.fleet.index.all_targets():
+            hashes |= _read_secret_keys(context, target.secret)
+    except ServiceError as error:
+        raise UnknownOwnersError(str(error)) from None
+    return hashes
+
+
+def _list_ledgers(context: Context) -> list[str]:
+    try:
+        return list(walk_ledger_names(context.ledgers))
+    except RejectedError as error:
+        advice = "apply the policy that `rotator vault-policy` prints"
+        raise UnknownOwnersError(f"{error.summary}: {advice}") from None
+
+
+def _read_ledger_keys(context: Context, name: str) -> set[str]:
+    observed = observe_ledger(context.ledgers, name)
+    if observed.error is not None:
+        raise UnknownOwnersError(f"the ledger of {name} is unusable: {observed.error_detail}")
+    if (ledger := observed.ledger) is None:
+        return set()
+    hashes = {key.hash for key in ledger.list_tracked_keys()}
+    if context.fleet.index.find_target(name) is not None:
+        return hashes
+    try:
+        hashes |= _read_secret_keys(context, ledger.secret)
+    except RejectedError as error:
+        if ledger.served is not None:  # A removed target serves no key, and no policy covers it.
+            advice = f"let rotator's Vault policy read the secret of {name}"
+            raise UnknownOwnersError(f"{error.summary}: {advice}") from None
+    # `rotator remove` has handed these keys back to the operator.
+    kept = read_optional_record(context, build_unconfigured_target(name, ledger)).kept
+    return hashes - {
+        key.hash for key in ledger.retiring if key.hash in kept and not key.compromised
+    }
+
+
+def _read_secret_keys(context: Context, secret: SecretRef) -> set[str]:
+    fields = context.secrets.read(secret.path).fields
+    text = fields.get_secret(secret.field) if fields is not None else None
+    return {key.sha256() for key in (text, *text.extract_keys())} if text is not None else set()

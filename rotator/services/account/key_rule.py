@@ -1,0 +1,175 @@
+"""Previews, writes and applies the rule for unmanaged keys, for ``keys limit --default``."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+from math import inf
+
+from rotator.config import Config, parse
+from rotator.config.toml_edit import append_element, remove_table, set_value
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.spending.key_rule import NO_RECORD, KeyRule, KeyState, RuleStep, preview_steps
+from rotator.engine.key_rule.enforcer import RuleEnforcer
+from rotator.engine.key_rule.ownership import find_target_keys
+from rotator.engine.storage.audit import audit_command
+from rotator.engine.storage.key_records import read_records
+from rotator.engine.storage.liveness import read_last_run
+from rotator.errors import RotatorError
+from rotator.services.account.keys import select_entry
+from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.config_file import (
+    ensure_replaceable,
+    lock_config,
+    read_config,
+    write_config,
+)
+from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.errors import ChangeRefusedError, InvalidRequestError
+from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
+from rotator.wiring.removed_limits import read_current_rule
+
+_TABLE = "unmanaged_keys"
+
+_MAX_PASSES = 5
+"""A daemon starts on the same keys as soon as the file has the rule, and claims each briefly."""
+
+
+@dataclass(frozen=True, slots=True)
+class RuleRequest:
+    """The changes to the rule. None keeps a setting, and a `limit` of `inf` starts from no rule."""
+
+    limit: float | None
+    reset: str | None
+    over_limit: str | None
+    exceptions: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RulePreview:
+    """What a rule will do. `skipped` has the other keys, by the reason."""
+
+    rule: KeyRule
+    steps: list[RuleStep]
+    skipped: dict[str, list[IssuedKey]]
+
+
+@dataclass(frozen=True, slots=True)
+class RuleResult:
+    """What was changed. `pending` and `error` are as in `RuleReport`."""
+
+    rule: KeyRule
+    steps: list[RuleStep]
+    pending: int
+    error: str
+    has_run: bool
+
+
+def change_rule(
+    config: Config, request: RuleRequest, caller: Caller, confirm: Callable[[RulePreview], None]
+) -> RuleResult:
+    """Write the rule into the configuration and apply it, unless `confirm` raises an error.
+
+    An ended rule stays in the file without a limit until its limits are removed, so that later
+    runs finish an interrupted command.
+    """
+    if (loaded := read_config(config.source)) is None:
+        raise ChangeRefusedError(f"{config.source} no longer exists")
+    config, text = loaded
+    with open_runtime(config, Mode.READ_ACCOUNT, caller) as runtime:
+        exceptions = [
+            select_entry(runtime.issuer, reference, caller, accepts_name=True).key.hash
+            for reference in request.exceptions
+        ]
+        edited = _edit_rule(text, request, exceptions)
+        if edited != text:
+            ensure_replaceable(config.source)
+        config = parse(edited.encode(), config.source)
+        rule = config.key_rule or KeyRule()
+        if rule.limit is None and not rule.disables and exceptions:
+            raise InvalidRequestError("--except needs a rule: add one, as in --default 50/month")
+        keys = fetch_keys_by_hash(runtime.issuer, caller.warn)
+        preview = _preview(runtime, rule, keys)
+        last_run, _ = read_last_run(runtime.ledgers, config.rules) or (None, "")
+    confirm(preview)
+    with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
+        context, _ = runtime.load_targets(runtime.context())
+        runtime.audit_start(context)
+        settings = tomllib.loads(edited)[_TABLE]
+        audit_command(context, "keys limit", None, current_operator(), f"{_TABLE} = {settings}")
+        _write(config, edited, text, caller)
+        # Listed again, because a daemon may have applied the old rule while the prompt waited.
+        keys = fetch_keys_by_hash(runtime.issuer, lambda _: None)
+        enforcer = RuleEnforcer(context, partial(read_current_rule, config), hold=timedelta())
+        for _ in range(_MAX_PASSES):
+            report = enforcer.run(keys, start_task=partial(caller.start_task, "Keys"))
+            if not report.pending or report.error or caller.should_stop():
+                break
+            keys = report.keys
+            context.clock.sleep(1.0)
+    if rule == KeyRule() and not report.pending and not report.error:
+        _write(config, remove_table(edited, (_TABLE,)), edited, caller)
+    return RuleResult(rule, report.steps, report.pending, report.error, last_run is not None)
+
+
+def _edit_rule(text: str, request: RuleRequest, exceptions: list[str]) -> str:
+    if request.limit == inf and _TABLE in tomllib.loads(text):
+        text = remove_table(text, (_TABLE,))
+    current = tomllib.loads(text).get(_TABLE, {})
+    values: dict[str, object] = {}
+    if request.limit not in (None, inf):
+        values["limit"] = request.limit
+        values["limit_reset"] = request.reset or current.get("limit_reset", "never")
+    values["over_limit"] = request.over_limit or current.get("over_limit", "refuse")
+    for name, value in values.items():
+        text = set_value(text, (_TABLE, name), value)
+    for key_hash in dict.fromkeys(exceptions):
+        if key_hash not in current.get("exceptions", ()):
+            text = append_element(text, (_TABLE, "exceptions"), key_hash)
+    return text
+
+
+def _write(config: Config, text: str, previous: str, caller: Caller) -> None:
+    if text == previous:
+        return
+    try:
+        with lock_config(config.source, caller.warn):
+            write_config(config.source, text, previous)
+    except OSError as error:
+        raise RotatorError(
+            f"failed to write {config.source}: {error.strerror}; run the command again"
+        ) from None
+
+
+def _preview(runtime: Runtime, rule: KeyRule, keys: dict[str, IssuedKey]) -> RulePreview:
+    context, _ = runtime.load_targets(runtime.context())
+    target_keys = find_target_keys(context)
+    records = read_records(context, keys)
+    now = context.clock.now()
+    preview = RulePreview(rule, [], {})
+    for key in sorted(keys.values(), key=lambda key: (-(key.credits.monthly or 0.0), key.name)):
+        record = records.get(key.hash, NO_RECORD)
+        if parse_marker(key.name) is not None:
+            reason = "created by rotator"
+        elif key.hash in target_keys:
+            reason = "used by a target"
+        elif steps := preview_steps(rule, key, record, now):
+            preview.steps.extend(steps)
+            continue
+        elif key.hash in rule.exceptions:
+            reason = "excepted"
+        elif find_invalid_reason(key, now) and record.state is not KeyState.DISABLED:
+            reason = "disabled or expired"
+        elif not key.limits_known:
+            reason = "with an unknown limit"
+        elif key.limit is not None and not any(limit.matches_key(key) for limit in record.limits):
+            reason = "with a limit that somebody else has set"
+        else:
+            continue
+        preview.skipped.setdefault(reason, []).append(key)
+    return preview

@@ -1,0 +1,312 @@
+"""``keys limit --default``: the rule that caps unmanaged keys, and disables them at their limits."""
+
+from __future__ import annotations
+
+import hashlib
+from datetime import timedelta
+
+import pytest
+
+from rotator.adapters.notify import Notifier
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.web.summary import collect_notices
+from tests.integration.cli.init.newcomer import Newcomer
+from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.stand import Stand, eventually
+from tests.support.unmanaged import make_key, monitor_unmanaged_keys
+
+pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
+
+DISABLING = ("--default", "50/day", "--over-limit", "disable")
+
+
+def set_rule(stand: Stand, *options: str) -> str:
+    result = stand.call("keys", "limit", *options, "--yes")
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+def run(stand: Stand, **later: float) -> int:
+    stand.times.shift += timedelta(**later)
+    return stand.call("run", "--once").exit_code
+
+
+def limits(stand: Stand) -> dict[str, float | None]:
+    return {key["name"]: key["limit"] for key in stand.issued().values()}
+
+
+def is_disabled(stand: Stand, key: str) -> bool:
+    return stand.issued()[key]["disabled"]
+
+
+def disable_at_limit(stand: Stand) -> tuple[str, str]:
+    """Return the value and the hash of a key that the rule has disabled."""
+    value = stand.make_key("runaway")
+    key = hashlib.sha256(value.encode()).hexdigest()
+    stand.sandbox.account.spend(key, 60)
+    set_rule(stand, *DISABLING)
+    assert is_disabled(stand, key)
+    return value, key
+
+
+@pytest.fixture
+def sent(stand: Stand, monkeypatch) -> list[str]:
+    """Configure monitoring without targets, and collect the notifications."""
+    messages: list[str] = []
+    monkeypatch.setattr(Notifier, "send", lambda _, __, text, **___: messages.append(text))
+    stand.environment["DESTINATION"] = "json://127.0.0.1:9/"
+    stand.write((), more='[notify]\nto = [{ env = "DESTINATION" }]\n')
+    monitor_unmanaged_keys(stand)
+    return messages
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("instant_sleep")
+@pytest.mark.parametrize(("period", "days"), [("day", 1), ("week", 7), ("month", 31)])
+def test_a_new_user_protects_the_account_with_two_commands(stand: Stand, period, days) -> None:
+    account = stand.sandbox.account
+    user = Newcomer(stand.folder, stand.sandbox)
+    user.environment |= {"XDG_DATA_HOME": None, "XDG_CONFIG_HOME": None, "VAULT_ADDR": None}
+
+    def call(command: str) -> str:
+        result = user.rotator(*command.split())
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    for number in range(30):
+        account.spend(make_key(stand, f"key {number}"), number)
+    assert "keys limit --default" in user.call("--monitor").stdout
+    call(f"keys limit --default 50/{period} --over-limit disable --yes")
+    assert list(limits(stand).values()) == [50] * 30
+
+    stand.times.shift += timedelta(days=1)
+    key = make_key(stand, "colleague", workspace_id=account.add_workspace("Lab", "lab"))
+    assert "colleague" in call("plan")
+    call("run --once")
+    assert limits(stand)["colleague"] == 50
+    account.spend(key, 50)
+    call("run --once")
+    assert [other for other in stand.issued() if is_disabled(stand, other)] == [key]
+    for command in ("keys", "status"):
+        assert '"colleague" is disabled until' in call(command)
+
+    stand.times.shift += timedelta(days=days)
+    call("run --once")
+    assert account.works(key)
+    call("audit verify")
+
+
+def test_only_the_rules_own_limits_follow_it(stand: Stand, sent) -> None:
+    original = stand.path.read_text()
+    keys = {name: make_key(stand, name) for name in ("plain", "changed", "pinned", "special")}
+    make_key(stand, "own", limit=50, limit_reset="monthly")
+    set_rule(stand, "--default", "50/month")
+    bearer = f"Bearer {stand.sandbox.management_key}"
+    stand.sandbox.account.update_key(bearer, keys["changed"], {"limit": 70})
+    set_rule(stand, "pinned", "50/month")
+    assert "--except" in stand.call("keys", "limit", "special", "none").stderr
+    set_rule(stand, "--default", "70", "--except", "special")
+    assert run(stand, days=1) == 0
+    others = {"changed": 70, "pinned": 50, "special": None, "own": 50}
+    assert limits(stand) == {"plain": 70, **others}
+    assert stand.config().key_rule.exceptions == {keys["special"]}
+    set_rule(stand, "--default", "none")
+    assert limits(stand) == {"plain": None, **others}
+    assert stand.path.read_text() == original
+
+
+def test_the_preview_names_rejected_and_skipped_keys_and_changes_nothing(stand: Stand) -> None:
+    stand.put(stand.make_key("in a secret"))
+    stand.sandbox.account.spend(make_key(stand, "runaway"), 400)
+    before = stand.path.read_text(), stand.issued()
+    result = stand.call("keys", "limit", *DISABLING)
+    assert result.exit_code == 2
+    for fact in ('"runaway" has spent $400', '"in a secret"', "BYOK", "another store"):
+        assert fact in result.stdout
+    assert (stand.path.read_text(), stand.issued()) == before
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "",
+        "app",
+        "app 5 --default 5",
+        "--default -5",
+        "--default 1e9",
+        "--except app",
+        "--default 5 --except nobody",
+    ],
+)
+def test_a_mistake_changes_nothing(stand: Stand, words) -> None:
+    make_key(stand, "app")
+    assert stand.call("keys", "limit", *words.split(), "--yes").exit_code == 2
+    assert (limits(stand), stand.config().key_rule) == ({"app": None}, None)
+
+
+def test_keys_of_other_configurations_and_installations_are_skipped(stand: Stand) -> None:
+    stand.put(stand.make_key("adopted"))
+    run(stand)
+    stand.put(stand.make_key("pasted"))
+    make_key(stand, f"rotator/other/{'a' * 16}/app/{'b' * 16}")
+    make_key(stand, "free")
+    stand.write(())
+    set_rule(stand, *DISABLING)
+    run(stand)
+    assert [name for name, limit in limits(stand).items() if limit] == ["free"]
+
+
+@pytest.mark.parametrize("may_list", [False, True])
+def test_the_rule_needs_a_policy_that_lists_the_ledgers(stand: Stand, may_list) -> None:
+    run(stand)
+    stand.write(more="[unmanaged_keys]\nlimit = 5\n")
+    make_key(stand, "free")
+    result = stand.call("run", "--once", STAND_VAULT_TOKEN=stand.least_token(sees_others=may_list))
+    facts = result.exit_code, limits(stand)["free"], "vault-policy" in result.stderr
+    assert facts == ((0, 5, False) if may_list else (3, None, True))
+
+
+def test_each_capped_key_is_listed_once_in_a_daily_notification(stand: Stand, sent) -> None:
+    set_rule(stand, *DISABLING)
+    names = ("first", "second", "third")
+    for name, days in zip(names, (0, 0, 3), strict=True):
+        make_key(stand, name)
+        run(stand, days=days)
+    for days in (1, 100, 1):
+        run(stand, days=days)
+    assert [[name for name in names if name in text] for text in sent] == [
+        ["first"],
+        ["second", "third"],
+    ]
+
+
+def test_one_notification_replaces_the_one_about_the_whole_limit(stand: Stand, sent) -> None:
+    set_rule(stand, "--over-limit", "disable")
+    zero = make_key(stand, "zero", limit=0)
+    key = make_key(stand, "own", limit=5)
+    stand.sandbox.account.spend(key, 5)
+    run(stand)
+    run(stand, days=40)
+    (text,) = sent
+    assert ("is disabled" in text, "100%" in text, is_disabled(stand, zero)) == (True, False, False)
+    set_rule(stand, "own", "6")
+    run(stand)
+    assert not is_disabled(stand, key)
+
+
+def test_status_names_an_exhausted_key_without_a_rule(stand: Stand, sent) -> None:
+    stand.sandbox.account.spend(make_key(stand, "spent", limit=5), 5)
+    assert '"spent"' in stand.call("status").stdout
+    assert [key["name"] for key in stand.document("status")["stopped_keys"]] == ["spent"]
+
+
+def test_keys_enable_lasts_until_the_reset(stand: Stand, sent) -> None:
+    _, key = disable_at_limit(stand)
+    stand.call("keys", "enable", key)
+    run(stand, hours=2)
+    assert not is_disabled(stand, key)
+    stand.times.shift += timedelta(days=1)
+    stand.sandbox.account.spend(key, 50)
+    run(stand)
+    assert is_disabled(stand, key)
+
+
+def revoke(stand: Stand, monkeypatch, command: str, value: str, key: str):
+    if command == "leaked":
+        monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", value.encode)
+        return stand.call("leaked", "--yes")
+    return stand.call("keys", "disable", key)
+
+
+@pytest.mark.usefixtures("instant_sleep")
+@pytest.mark.parametrize("command", ["leaked", "keys disable"])
+def test_a_revocation_cancels_the_enabling_or_fails(
+    stand: Stand, sent, monkeypatch, command
+) -> None:
+    value, key = disable_at_limit(stand)
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*unmanaged*", status=503, count=None)
+    )
+    result = revoke(stand, monkeypatch, command, value, key)
+    assert (result.exit_code, "may be enabled" in result.output) == (1, True)
+    stand.sandbox.faults.clear()
+    result = revoke(stand, monkeypatch, command, value, key)
+    assert result.exit_code == 0
+    run(stand, days=1)
+    set_rule(stand, "--default", "none")
+    assert is_disabled(stand, key)
+
+
+def test_an_adoption_cancels_the_enabling(stand: Stand) -> None:
+    value, key = disable_at_limit(stand)
+    stand.put(value)
+    stand.call("rotate", "billing-api")
+    (entry,) = (entry for entry in stand.document("keys")["keys"] if entry["hash"] == key)
+    assert (entry["target"], entry["disabled_reason"]) == ("billing-api", None)
+    run(stand, days=1)
+    assert not stand.sandbox.account.works(key)
+
+
+def test_a_restored_backup_enables_no_key_that_was_revoked_since(embedded) -> None:
+    _, key = disable_at_limit(embedded)
+    backup = str(embedded.folder / "backup")
+    assert embedded.call("store", "backup", backup).exit_code == 0
+    embedded.call("keys", "disable", key)
+    embedded.times.shift += timedelta(days=1)
+    assert embedded.call("store", "restore", backup, "--yes").exit_code == 0
+    assert is_disabled(embedded, key)
+    assert f"keys enable {key[:12]}" in embedded.call("status").stdout
+
+
+@pytest.mark.parametrize(
+    ("command", "limit"),
+    [
+        ("keys limit --default none", None),
+        ("keys limit --over-limit refuse", 50),
+    ],
+)
+def test_the_end_of_the_rule_enables_its_keys(stand: Stand, sent, command, limit) -> None:
+    _, key = disable_at_limit(stand)
+    assert "enable 1 unmanaged key" in stand.call(*command.split()).stdout
+    assert is_disabled(stand, key)
+    assert stand.call(*command.split(), "--yes").exit_code == 0
+    assert (is_disabled(stand, key), limits(stand)["runaway"]) == (False, limit)
+
+
+def test_a_configuration_without_the_rule_only_enables_keys_on_time(stand: Stand, sent) -> None:
+    _, key = disable_at_limit(stand)
+    stand.write(())
+    run(stand, hours=2)
+    assert is_disabled(stand, key)
+    run(stand, days=1)
+    assert (is_disabled(stand, key), limits(stand)["runaway"]) == (False, 50)
+
+
+def test_an_idle_run_makes_no_request_for_the_rule(stand: Stand) -> None:
+    def count_requests() -> int:
+        run(stand)
+        stand.sandbox.calls.reset()
+        run(stand)
+        return stand.sandbox.calls.count("openrouter")
+
+    stand.put(stand.make_key("adopted"))
+    make_key(stand, "quiet")
+    without_rule = count_requests()
+    disable_at_limit(stand)
+    assert count_requests() == without_rule
+
+
+def test_a_running_daemon_follows_the_rule_without_a_reload(stand: Stand, monkeypatch) -> None:
+    monkeypatch.setattr("rotator.daemon.account_watch.MAX_LISTING_REQUESTS_PER_MINUTE", 6000)
+    stand.write((), daemon='watch = "100ms"', more="[http]\n")
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        set_rule(stand, *DISABLING)
+        key = make_key(stand, "runaway")
+        stand.sandbox.account.spend(key, 60)
+        eventually(lambda: daemon.state.disabled_keys, "the key is disabled")
+        assert is_disabled(stand, key)
+        texts = [notice.text for notice in collect_notices(daemon.state, None)]
+        assert any("“runaway” is disabled until" in text for text in texts)
+        stand.times.shift += timedelta(days=1)
+        eventually(lambda: not is_disabled(stand, key), "the key is enabled")
