@@ -52,3 +52,26 @@ def test_what_the_previous_release_has_granted_is_not_taken_back(
         run(stand, "rotate", "acme")
     assert stand.issued()[adopted]["deleted"]
     assert newest_limit(stand) == 10
+
+
+def test_the_previous_release_does_not_count_what_an_exempt_application_had_spent(
+    stand, released, advance_clock
+):
+    stand.write(policy='every = "365d"\ngrace = "1d"')
+    stand.path.write_text(stand.path.read_text() + 'key = { limit = 50, limit_reset = "never" }\n')
+    advance_clock(timedelta(days=-200))
+    stand.put(make_key(stand, 460, limit=None, limit_reset=None))
+    run(stand, "run", "--once")
+    for stage in ("deleted", "disabled"):
+        old = stand.served()
+        run(stand, "rotate", "billing-api")
+        stand.sandbox.account.spend(stand.served(), 1)
+        while not stand.issued()[old][stage]:
+            assert stand.times.shift < timedelta()
+            advance_clock(timedelta(days=20))
+            run(stand, "run", "--once")
+    advance_clock(-stand.times.shift)  # The release runs at the real time.
+    Program(stand, released(8)).do("run --once")
+    assert [key["deleted"] for key in stand.issued().values()] == [True, True, False]
+    run(stand, "run", "--once")
+    assert newest_limit(stand) == 49

@@ -86,9 +86,9 @@ def begins_whole_life(snapshot: Snapshot, served: ServedKey, key: IssuedKey) -> 
     limit = resolve_limit(snapshot.target.key, key)
     if limit.amount is None or limit.reset or parse_marker(key.name) or not key.limits_known:
         return False
-    counts_from_zero = served.limit_kept and not snapshot.target.is_customer
-    own_limit = key.limit_remaining if counts_from_zero else key.limit
-    return key.limit is None or (own_limit or 0.0) >= limit.amount
+    if served.limit_kept and not snapshot.target.is_customer:
+        return False  # After the key's deletion, 0.8.0 would count its exempt spending.
+    return key.limit is None or key.limit >= limit.amount
 
 
 def keep_last_observed_version(ledger: Ledger, served: ServedKey) -> ServedKey:

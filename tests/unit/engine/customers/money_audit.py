@@ -46,6 +46,7 @@ class Owner:
         keys: the hashes of all its keys, the adopted one first.
         forgiven: the key with which an application had spent its limit at the adoption.
         has_lost_key: whether a key was deleted in the console, so that some spending is unknown.
+        spent_late: what its later keys have spent after their replacement.
     """
 
     plaintext: str = field(repr=False)
@@ -57,6 +58,7 @@ class Owner:
     is_managed: bool = False
     forgiven: str | None = None
     has_lost_key: bool = False
+    spent_late: float = 0.0
 
     @property
     def limit(self):
@@ -101,6 +103,7 @@ class AuditedShop(PaymentShop):
         if amount := min(wanted, self.available(key)):
             self.account.spend(key, amount)
             self.charges.append((self.year.now, key, amount))
+        return amount
 
     def charged(self, keys, reset):
         start = get_limit_period_start(reset, self.year.now)
@@ -209,7 +212,9 @@ class AuditedShop(PaymentShop):
         for owner in self.owners:
             for key in owner.keys:
                 if key == owner.keys[-1] or self.rng.random() < 0.3:
-                    self.charge(key, self.rng.randrange(150) / 100)
+                    amount = self.charge(key, self.rng.randrange(150) / 100)
+                    if key in owner.keys[1:-1]:
+                        owner.spent_late += amount
         # No listing shows this key, so no report may have its spending.
         unlisted = key_hash(self.account.create_key(self.login, {"name": "job"})["key"])
         self.charge(unlisted, 1.0)
@@ -289,6 +294,9 @@ class AuditedShop(PaymentShop):
             return
         if round(spent, 2) < owner.limit:
             assert self.available(served), f"rejected: {spent} by {owner}"
+        elif inherits_remainder:  # The documented overshoot of an incomplete history.
+            overshoot = spent + self.available(served) - owner.limit
+            assert overshoot < owner.spent_late + 0.01, f"overspends: {spent} by {owner}"
         else:
             self.done["at the limit"] += 1
             for key in owner.keys:
