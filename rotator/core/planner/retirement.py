@@ -46,7 +46,7 @@ from rotator.core.rules.spending_readings import (
     compute_baseline_reading_time,
     has_spending_grown,
 )
-from rotator.core.rules.switching import LIKELY_CAUSES, is_awaiting_switch, list_newer_old_keys
+from rotator.core.rules.switching import explain_late_use, is_awaiting_switch, list_newer_old_keys
 from rotator.core.scheduling.windows import find_next_opening
 from rotator.core.spending.adopted_keys import find_counted_exempt_keys
 from rotator.core.spending.exemptions import EndExemptions
@@ -378,7 +378,11 @@ def check_retiring_key(
         )
         if not snapshot.target.is_customer:
             is_replaced = entry.is_named_by_operator
-            cause = "It is the key that `--replaces` named." if is_replaced else LIKELY_CAUSES
+            cause = (
+                "It is the key that `--replaces` named."
+                if is_replaced
+                else explain_late_use(snapshot)
+            )
             advice = (
                 f"{last_use}{cause} rotator disables the old key once it is idle and the "
                 "new key has spent something. If you do not recognize that use, or the application "

@@ -15,7 +15,7 @@ from rotator.core.rules.known_files import (
 from rotator.core.rules.removal import is_kept_by_removal, is_retired_by_removal
 from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
-from rotator.core.rules.switching import LATE_USE_REPORTED_FOR, LIKELY_CAUSES, was_used_late
+from rotator.core.rules.switching import LATE_USE_REPORTED_FOR, explain_late_use, was_used_late
 
 
 def find_routine_disable_blocker(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
@@ -74,7 +74,7 @@ def _check_late_use(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
         return None
     detail = (
         f"The old key is still being used, last on {used_at:%Y-%m-%d at %H:%M} UTC. "
-        f"{LIKELY_CAUSES} This warning ends a day after the key's last use."
+        f"{explain_late_use(snapshot)} This warning ends a day after the key's last use."
     )
     return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
 

@@ -27,6 +27,14 @@ LIKELY_CAUSES = (
 )
 
 
+def explain_late_use(snapshot: Snapshot) -> str:
+    """Return why an old key is still used: the known cause and its fix, or else the likely ones."""
+    target = snapshot.target
+    if target.files and not snapshot.select_hooks(HookEvent.PUBLISHED):
+        return f"Restart {target.name}, because it has no restart command."
+    return LIKELY_CAUSES
+
+
 def was_used_late(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPolicy) -> bool:
     """Return whether an old key was used after its application should have switched.
 

@@ -145,3 +145,13 @@ def test_a_weekly_application_that_stops_spending_at_a_rotation_is_reported_once
     assert (warning in app.wait(days=2)) is is_reported
     assert warning not in app.wait(days=1)
     assert (warning in app.run("status", NAME)) is is_reported
+
+
+def test_a_missing_restart_command_is_named_instead_of_the_likely_causes(app):
+    app.configure()
+    app.run("rotate", NAME)
+    use_old_key(app, app.first, hours=25)
+    app.wait(code=3)
+    output = app.run("status", code=3)
+    assert "no restart command" in output
+    assert "container" not in output
