@@ -20,7 +20,21 @@ _NOT_CONFIRMED = "nothing was changed (without a terminal, add --yes)"
 _yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
-@click.group()
+class _ServiceGroup(click.Group):
+    """Answers ``service status``, which users of systemd expect, with the command to run."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] == "status" and not ctx.resilient_parsing:
+            ctx.fail(
+                "there is no command 'service status'; "
+                "`rotator status` shows when rotator last ran, and whether its schedule has stopped"
+            )
+        return super().resolve_command(ctx, args)
+
+
+@click.group(cls=_ServiceGroup)
 def service() -> None:
     """Run rotator every 15 minutes, with systemd, launchd or cron.
 
@@ -81,19 +95,19 @@ def install(session: CliSession, ping: str | None, *, yes: bool) -> int:
             print_failure(f"in a scheduled run: {problem}")
         print_failure("the verification failed, so no schedule was installed or changed")
         return exit_codes.FAILURE
+    verb = "Updated" if result.is_update else "Installed"
+    if result.passed_every_check:
+        echo(f"{verb} and verified the schedule: rotator runs every 15 minutes.")
+    else:
+        echo(f"{verb} the schedule: rotator runs every 15 minutes, but has the problems below.")
     if result.key_file is not None:
         echo(f"Saved the management key in {result.key_file}.")
-    if result.passed_every_check:
-        echo("Verified that rotator works in the scheduler's environment.")
-    else:
-        echo("rotator starts in the scheduler's environment, but has the problems below.")
-    echo(f"{'Updated' if result.is_update else 'Installed'} the schedule: a run every 15 minutes.")
     echo(result.log)
     if result.has_pinged:
         echo("Sent a first ping. Confirm that the switch shows it: a wrong URL may get no error.")
         echo("Set the switch to alert you after an hour without a ping.")
     if not result.has_destinations:
-        echo("No notifications are set up. To hear about problems, run `rotator notify add`.")
+        echo("To be notified of problems, run `rotator notify add`.")
     for warning in result.warnings:
         warn(warning)
     return exit_codes.DONE

@@ -72,7 +72,7 @@ def add_schedule_advice(config: Path, missing_run: RunDescription) -> RunDescrip
         return missing_run
     advice = f"if no run starts within {INTERVAL_MINUTES} minutes, run `rotator service install`"
     state = f"waiting for the first scheduled run ({schedules[0].description})"
-    return RunDescription("", state, advice)
+    return RunDescription("rotator is ", state, advice)
 
 
 def list_installed(host: Host) -> Iterator[tuple[Scheduler, InstalledSchedule]]:

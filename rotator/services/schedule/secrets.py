@@ -39,9 +39,8 @@ class KeyMove:
 
     def describe(self) -> str:
         return (
-            f"A scheduled run does not have the variable {self.variable}, so the management key "
-            f"will be saved in a private file in {self.directory}, and {self.edit.config} will "
-            "refer to that file."
+            f"A scheduled run cannot read {self.variable}, so the management key will be saved in "
+            f"a private file in {self.directory}, and the configuration will refer to it."
         )
 
 

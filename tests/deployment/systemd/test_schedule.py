@@ -238,7 +238,7 @@ def test_a_user_timer_gives_an_application_a_new_key(machine: Machine, user: Use
 
     # The application is now in the service's control group.
     user.shell(f"systemctl --user start {name}")
-    assert "Updated the schedule" in user.shell("rotator service install --yes")
+    assert "Updated" in user.shell("rotator service install --yes")
     user.shell(f"{documented('Remove')} --yes", show=True)
     user.wait_for_calls()
     assert "rotator" not in user.shell("systemctl --user list-timers --all; ls -R .config/systemd")

@@ -38,13 +38,13 @@ def test_a_schedule_is_shown_installed_updated_and_removed(embedded, machine, sc
 
     preview = call(embedded, "service", "install", code=1)
     assert "nothing was changed (without a terminal, add --yes)" in preview
-    assert "does not have the variable STAND_MANAGEMENT_KEY" in preview
+    assert "STAND_MANAGEMENT_KEY" in preview
     assert (machine.entries(), embedded.path.read_text()) == (before, config)
     assert not list(machine.home.iterdir())
 
     output = call(embedded, *INSTALL)
-    assert "Verified that rotator works" in output
-    assert "Installed the schedule" in output
+    assert "verified" in output
+    assert "Installed" in output
     assert "run `rotator notify add`" in output
     installed = machine.entries()
     new_lines = {*"".join(installed.values()).splitlines()} - {*before["crontab"].splitlines()}
@@ -60,7 +60,7 @@ def test_a_schedule_is_shown_installed_updated_and_removed(embedded, machine, sc
     )
 
     machine.program = Program(("/moved/rotator",))
-    assert "Updated the schedule" in call(embedded, *INSTALL)
+    assert "Updated" in call(embedded, *INSTALL)
     assert machine.entries() == {
         name: text.replace(PROGRAM, "/moved/rotator") for name, text in installed.items()
     }
@@ -128,7 +128,7 @@ def test_problems_that_do_not_stop_a_run_are_warnings(embedded, machine) -> None
     output = call(embedded, *INSTALL, SLACK_URL="json://127.0.0.1:1")
     assert "notify.to.1: a scheduled run does not have the variable SLACK_URL" in output
     assert "in a scheduled run: hook: restart-app: not in the PATH" in output
-    assert "Verified that rotator works" not in output
+    assert "verified" not in output
     assert "rotator notify add" not in output
     assert "no cron daemon is running" in output
     assert "is in a cache" in output
@@ -289,3 +289,8 @@ def test_the_key_is_moved_in_any_layout(embedded, machine, reference: str) -> No
     embedded.path.write_text(embedded.path.read_text().replace(usual, reference))
     call(embedded, *INSTALL, KEY=embedded.sandbox.management_key)
     assert embedded.config().openrouter.management_key.file.name == "management-key"
+
+
+def test_service_status_names_the_command_that_shows_the_schedule(embedded):
+    result = embedded.call("service", "status")
+    assert (result.exit_code, "`rotator status`" in result.stderr) == (2, True)
