@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import click
@@ -11,10 +12,23 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.json_output import attributes_to_json
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
-from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, print_failure, print_json
+from rotator.cli.output import (
+    FAILURE_COLOR,
+    WARNING_COLOR,
+    echo,
+    is_terminal,
+    print_failure,
+    print_json,
+)
 from rotator.core.formatting import pluralize
+from rotator.core.model import checks
 from rotator.services.health_check.result import CheckResult
 from rotator.services.health_check.workflow import HealthCheckRequest, check_health
+
+_ROUTINE_CHECKS = frozenset(
+    {checks.AUDIT_TRAIL, checks.STORE, "store files", "files", "Vault rights", "key changes"}
+)
+"""The checks whose details affect no decision if they pass, so that a terminal only names them."""
 
 
 @click.command()
@@ -58,6 +72,8 @@ def check(
     results = check_health(config, request, terminal_caller())
     if as_json:
         print_json({"checks": [_result_to_json(result) for result in results]})
+    elif is_terminal():
+        _print_overview(results)
     else:
         for result in results:
             _print_result(result)
@@ -78,6 +94,21 @@ def _result_to_json(result: CheckResult) -> dict[str, Any]:
         **attributes_to_json(result, "name", "ok", "warning", "detail"),
         "hint": result.hint or None,
     }
+
+
+def _print_overview(results: Sequence[CheckResult]) -> None:
+    """Print the overall result, then failures and warnings, and then the checks that passed."""
+    failed = [result for result in results if not result.ok]
+    warnings = [result for result in results if result.ok and result.warning]
+    passed = [result for result in results if result.ok and not result.warning]
+    routine = [result for result in passed if result.name in _ROUTINE_CHECKS and not result.hint]
+    caveat = f", with {pluralize(len(warnings), 'warning')}" if warnings else ""
+    echo(f"{pluralize(len(failed), 'check') if failed else 'No check'} failed{caveat}.")
+    for result in (*failed, *warnings, *passed):
+        if result not in routine:
+            _print_result(result)
+    if routine:
+        echo(f"ok    {', '.join(result.name for result in routine)}", indent=6)
 
 
 def _print_result(result: CheckResult) -> None:

@@ -103,7 +103,7 @@ def check_write_quota(runtime: Runtime) -> CheckResult:
     detail = (
         f"at least {used:,} of {quota:,} that OpenRouter allows today"
         if used
-        else f"none recorded today; OpenRouter allows {quota:,} per day"
+        else f"OpenRouter allows {quota:,} per day; commands that make only a few are not counted"
     )
     if used < QUOTA_WARNING_FRACTION * quota:
         return CheckResult(name, True, detail)

@@ -134,7 +134,9 @@ def test_clock_skew_is_reported(served: Stand, monkeypatch: pytest.MonkeyPatch) 
 def test_check_and_status_warn_when_the_daily_write_quota_is_nearly_used(served: Stand) -> None:
     today = served.times().date().isoformat()
     served.sandbox.vault.write("rotator/writes", {"day": today, "count": 0})
-    assert "ok    key changes: none recorded today" in served.call("check").stdout
+    (quota,) = (line for line in served.call("check").stdout.splitlines() if "key changes" in line)
+    assert quota.startswith("ok")
+    assert "none" not in quota, "keys have changed, although too few to be counted"
     served.sandbox.vault.write("rotator/writes", {"day": today, "count": 8_000})
     assert "warn  key changes: at least 8,000 of 10,000" in served.call("check").stdout
     assert "8,000 of the 10,000 key changes" in served.call("status").stdout
