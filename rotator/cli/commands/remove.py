@@ -220,8 +220,6 @@ def _list_key_notes(decision: KeyDecision) -> Iterator[str]:
 
 def _list_results(plan: RemovePlan) -> Iterator[str]:
     """Yield what was done, and what the operator may have to do next."""
-    if plan.changes_config:
-        yield f"Updated {plan.config.source}."
     for file_removal in plan.files:
         yield f"{file_removal.file} is removed from {file_removal.target.name}."
     for removal in plan.targets:
@@ -236,13 +234,19 @@ def _list_target_results(removal: TargetRemoval) -> Iterator[str]:
     name = removal.name
     yield f"{name} is removed."
     for decision in removal.select_keys(KeyFate.REVOKED):
-        yield f"{name}: {short_hash(decision.hash)} is disabled"
+        yield f"Its key {short_hash(decision.hash)} is disabled."
     kept = removal.select_keys(KeyFate.KEPT)
     for decision in kept:
         if decision.is_shared:
-            yield f"{name}: {short_hash(decision.hash)} stays enabled, because {decision.cause}"
+            yield f"Its key {short_hash(decision.hash)} stays enabled, because {decision.cause}."
     if own := [short_hash(decision.hash) for decision in kept if not decision.is_shared]:
+        keys = format_names(own, len(own))
+        subject = (
+            f"key {keys} still works, but is"
+            if len(own) == 1
+            else f"keys {keys} still work, but are"
+        )
         yield (
-            f"Still enabled, and no longer rotated: {format_names(own, len(own))}. If all its "
-            f"applications are gone, run `rotator remove {name} --revoke`."
+            f"Its {subject} no longer rotated. If all its applications are gone, run "
+            f"`rotator remove {name} --revoke`."
         )

@@ -60,7 +60,7 @@ def rollback(
     with interruptible_caller() as caller:
         results = roll_back_target(config, name, key, timeout, caller)
     (outcome,) = results.outcomes
-    line = f"{name}: {format_replacement(outcome)}"
+    line = format_replacement(outcome)
     if outcome.verdict is ResultCode.UNCHANGED:
         line = f"{name}: {short_hash(outcome.new)} is already served (version {outcome.version})"
     return print_single_outcome(

@@ -239,20 +239,18 @@ def _print_outcome(config: Config, printed_details: dict[str, str], outcome: Out
     printed_details[outcome.name] = outcome.detail
     for other in outcome.elsewhere:
         if other.verdict is ResultCode.ROTATED:
-            echo(
-                f"{other.name}: {format_replacement(other)}, because it used a key of {outcome.name}"
-            )
+            echo(format_replacement(other, f", because it used a key of {outcome.name}"))
     if outcome.verdict is ResultCode.HELD:
         echo(f"{outcome.name}: skipped: {outcome.detail}")
         return
     if outcome.new is not None:
         keys = ", ".join(map(short_hash, outcome.keys))
         disabled = f"; {pluralize(len(outcome.keys), 'old key')} disabled: {keys}" if keys else ""
-        echo(f"{outcome.name}: {format_replacement(outcome)}{disabled}")
+        echo(format_replacement(outcome, disabled))
         # The delivery names the application's own files, which matter more than the store's.
         has_files = any(target.files for target in config.targets if target.name == outcome.name)
         if not has_files and (file := locate_target_file(config, outcome.name)) is not None:
-            echo(f"  the new key is in {file}", wrap=False)
+            echo(f"{file} has the new key.", wrap=False)
     if outcome.detail:
         print_detail(outcome)
 

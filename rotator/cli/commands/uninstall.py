@@ -129,7 +129,8 @@ def _print_plan(config: Config, plan: UninstallPlan | None, *, lists_keys: bool)
         return
     echo("This will be removed permanently:")
     _print_item("the schedule", schedules)
-    _print_item("rotator's state, with its spending and compliance records", [config.backend.state])
+    records = "with its spending and compliance records"
+    echo(f"- rotator's state in {config.backend.state}, {records}", indent=4)
     _print_item(
         "the state of targets that another configuration may still use", plan.unconfigured_targets
     )
@@ -220,7 +221,7 @@ def _print_leftovers(config: Config) -> None:
     items += [f"{path}*, which contains API keys{lists}" for path in databases if path.exists()]
     if config.notify is not None and config.notify.ping is not None:
         items.append("the dead man's switch, or it will report that rotator has stopped")
-    echo("Unless you use them elsewhere, delete:")
+    echo("Unless another configuration or program uses them, delete:")
     for item in items:
         echo(f"- {item}", indent=4)
 

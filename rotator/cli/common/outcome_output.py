@@ -8,7 +8,14 @@ from typing import Any
 from rotator.cli import exit_codes
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.target_format import shorten_hook_failure
-from rotator.cli.output import echo, print_failure, print_json, print_terminal_hint, warn
+from rotator.cli.output import (
+    echo,
+    is_terminal,
+    print_failure,
+    print_json,
+    print_terminal_hint,
+    warn,
+)
 from rotator.core.formatting import format_names, format_utc_day, short_hash
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.target import parse_customer_ref
@@ -48,28 +55,48 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
     """
     without_hooks: list[str] = []
     is_in_file = False
+    is_cut_off = False
     for outcome in outcomes:
         delivery = outcome.delivery
         if delivery is not None:
+            key = "the new key" if outcome.verdict is ResultCode.ROTATED else "the current key"
             for path in delivery.files:
-                echo(f"{outcome.name}: {path} has the served key", wrap=False)
+                echo(f"{path} has {key}.", wrap=False)
             if delivery.was_restarted and outcome.verdict in _NEW_KEY_RESULTS:
-                echo(f"{outcome.name}: {format_hook_success(delivery)}")
+                echo(
+                    f"{outcome.name} was restarted."
+                    if delivery.has_only_restart
+                    else f"The hooks of {outcome.name} succeeded."
+                )
             if delivery.was_pushed:
-                echo(f"{outcome.name}: the push hook received the served key")
+                echo(f"The push command of {outcome.name} received {key}.")
             warn_about_files([outcome])
-            is_new_key = outcome.verdict not in (ResultCode.ADOPTED, ResultCode.UNCHANGED)
-            if is_new_key and not delivery.has_hooks and not parse_customer_ref(outcome.name):
+            if _needs_manual_restart(outcome):
                 without_hooks.append(outcome.name)
                 is_in_file |= delivery.is_in_file
+                is_cut_off |= bool(outcome.keys)
         if with_details and outcome.detail:
             print_detail(outcome)
-    names = format_names(without_hooks) if without_hooks else ""
-    advice = "restart each application that reads its key only at startup"
-    if is_in_file:
-        warn(f"no hook runs for {names}: {advice}")
-    elif names:  # Applications usually poll Vault, and scripts expect a silent standard error.
-        print_terminal_hint(f"No hook runs for {names}: {advice}.")
+    if without_hooks:
+        # Applications usually poll Vault, and scripts expect a silent standard error.
+        report = warn if is_in_file else print_terminal_hint
+        report(_format_restart_advice(without_hooks, is_cut_off=is_cut_off))
+
+
+def _format_restart_advice(names: list[str], *, is_cut_off: bool) -> str:
+    verb, application = ("has", "it") if len(names) == 1 else ("have", "each application")
+    impact = " Its requests fail until then." if is_cut_off else ""
+    return (
+        f"{format_names(names)} {verb} no restart command: restart {application}, unless it "
+        f"reloads its key.{impact}"
+    )
+
+
+def _needs_manual_restart(outcome: Outcome) -> bool:
+    """Return whether the operator's own application got another key, and no hook told it so."""
+    if outcome.delivery is None or outcome.verdict in (ResultCode.ADOPTED, ResultCode.UNCHANGED):
+        return False
+    return not outcome.delivery.has_hooks and not parse_customer_ref(outcome.name)
 
 
 def print_detail(outcome: Outcome) -> None:
@@ -103,19 +130,14 @@ def print_next_steps(outcomes: Iterable[Outcome]) -> None:
     until = min((outcome.until for outcome in changed if outcome.until is not None), default=None)
     day = format_utc_day(until) if until is not None else ""
     rollback_command = f"`rotator rollback {changed[0].name if len(changed) == 1 else 'NAME'}`"
-    pronoun, key_is = ("it", "key is") if len(served) == 1 else ("them", "keys are")
     if served and day:
-        has_failed = any(outcome.has_failed_delivery for outcome in served)
-        caveat = f", but an application may not have {pronoun} yet" if has_failed else ""
-        print_terminal_hint(
-            f"The {key_is} now served{caveat}. The replaced {key_is} not disabled before {day}, so that "
-            f"applications have time to switch. To undo this, run {rollback_command}."
-        )
-    elif served:
-        impact = ""
-        if any(outcome.keys for outcome in served):
-            impact = " Requests that still use a disabled key are rejected."
-        print_terminal_hint(f"The {key_is} now served.{impact}")
+        old_keys = f"key {short_hash(served[0].old)}" if len(served) == 1 else "keys"
+        sentences = [f"The replaced {old_keys} will not be disabled before {day}."]
+        if failed := [outcome.name for outcome in served if outcome.has_failed_delivery]:
+            sentences.insert(0, f"{format_names(failed)} may still use the replaced key.")
+        if not any(map(_needs_manual_restart, served)):  # otherwise, that is the next step
+            sentences.append(f"To undo this, run {rollback_command}.")
+        print_terminal_hint(" ".join(sentences))
     elif day:
         print_terminal_hint(
             "Requests with a disabled key are now rejected. "
@@ -128,10 +150,14 @@ def served_key_json_fields(outcome: Outcome) -> dict[str, Any]:
     return {"old": outcome.old, "new": outcome.new, "secret_version": outcome.version}
 
 
-def format_replacement(outcome: Outcome) -> str:
-    """Format a change of the served key as ``OLD -> NEW (version N)``, if N is known."""
-    version = f" (version {outcome.version})" if outcome.version is not None else ""
-    return f"{short_hash(outcome.old)} -> {short_hash(outcome.new)}{version}"
+def format_replacement(outcome: Outcome, remark: str = "") -> str:
+    """Return which key a target has now. Scripts get ``NAME: OLD -> NEW (version N)``."""
+    new = short_hash(outcome.new)
+    if not is_terminal():
+        version = f" (version {outcome.version})" if outcome.version is not None else ""
+        return f"{outcome.name}: {short_hash(outcome.old)} -> {new}{version}{remark}"
+    age = "earlier" if outcome.verdict is ResultCode.ROLLED_BACK else "new"
+    return f"{outcome.name} has the {age} key {new}{remark}."
 
 
 def results_exit_code(results: OperationResults) -> int:

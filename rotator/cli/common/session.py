@@ -202,8 +202,8 @@ def confirm_or_abort(question: str, *, yes: bool) -> None:
 
 
 def print_installation(config: Config) -> None:
-    """Print which instance and store a command is about to act on, before a major change."""
-    print_notice(f"acting on instance {config.instance}, with {config.backend.describe()}")
+    """Print which store a command is about to act on, before a major change."""
+    print_notice(f"acting on {config.backend.describe()}")
 
 
 def complete_target(

@@ -35,6 +35,8 @@ from rotator.core.target import NO_EXPIRY, KeySettings
 
 _HashFormat = Callable[[str], str]
 
+_TERMINAL_LABELS = {"serves": "key", "retiring": "old key"}
+
 _FAILURE_RECORDING_DELAY = timedelta(seconds=5)
 
 _DUE_EARLY_EXPLANATION = (
@@ -68,7 +70,8 @@ def print_details(
     for label, text in (*customer_lines, *_file_lines(status, store_file), *detail_lines):
         if is_brief and label in ("store", "secret"):
             continue
-        echo(f"  {label:<9} {text}", indent=12)
+        title = _TERMINAL_LABELS.get(label, label) if is_terminal() else label
+        echo(f"  {title:<9} {text}", indent=12)
     other_entries = (entry for entry in recent_entries if not _repeats_failure(status, entry))
     for index, entry in enumerate(other_entries):
         echo(f"  {'' if index else 'recent':<9} {format_entry(entry, now)}", indent=12)
@@ -135,8 +138,10 @@ def _detail_lines(
     if status.hold is not None:
         yield "next", "on hold"
     elif status.next_due is not None and status.due_why is not None:
-        explanation = _DUE_EARLY_EXPLANATION if status.is_due_early else status.due_why.meaning
-        yield "next", f"{_format_time(status, status.next_due, now)}. {explanation}"
+        explanation = (
+            f" {_DUE_EARLY_EXPLANATION}" if status.is_due_early else _explain(status.due_why)
+        )
+        yield "next", f"{_format_time(status, status.next_due, now)}.{explanation}"
     for retiring in status.retiring:
         yield (
             "retiring",
@@ -161,6 +166,12 @@ def _detail_lines(
         yield "note", note
 
 
+def _explain(reason: Reason) -> str:
+    """Return a reason's sentence after a space. A terminal omits those of a routine rotation."""
+    is_routine = reason in (Reason.EVERY, Reason.SUPERSEDED)
+    return "" if is_routine and is_terminal() else f" {reason.meaning}"
+
+
 def list_notes(status: TargetStatus) -> list[str]:
     """Return the sentences of a target's exemption and findings, except what `format_failure` covers."""
     effects = dict(status.failure_effects)
@@ -172,7 +183,7 @@ def _format_served_use(use: ServedKeyUse, now: datetime) -> str:
     """Return when the served key was last used, and whether that shows an application's switch."""
     last_use = format_time_ago(use.last_used_at, now) if use.last_used_at is not None else ""
     if use.has_switched:
-        return f"{last_use or 'yes'}: an application uses the served key"
+        return f"{last_use or 'yes'}: an application uses this key"
     if use.has_spent:  # rotator's test spends nothing
         return last_use or "yes"
     return f"{last_use}, possibly only by rotator's own test" if last_use else "no use is recorded"
@@ -223,7 +234,7 @@ def _format_retirement(status: TargetStatus, retiring: RetiringKeyStatus, now: d
             f"{in_use_note if key.last_used_at > key.since and key.disabled_at is None else ''}."
         )
     stage = progress.stage.label if is_terminal() else progress.stage.piped_label
-    return f"{stage}{until}. {progress.why.meaning}{last_use}"
+    return f"{stage}{until}.{_explain(progress.why)}{last_use}"
 
 
 def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:

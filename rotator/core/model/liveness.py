@@ -37,18 +37,17 @@ class RunDescription:
         return str(Problem(f"{self.lead}{self.state}", self.advice))
 
 
-_NO_RUN_PREFIX = "there is no record of `rotator run`"
 NO_RUN = RunDescription(
     "",
-    f"{_NO_RUN_PREFIX}, which is what disables old keys",
-    "start the daemon, or schedule runs with `rotator service install`",
+    "rotator has never run on a schedule, so old keys keep working",
+    "run `rotator service install`, or start the daemon",
 )
 NOT_STARTED = RunDescription(
     "rotator ", "has not run yet", "to rotate keys on a schedule, run `rotator service install`"
 )
 """For a new installation. It has no old keys yet, so this is advice and not a warning."""
 LEGACY_DAEMON_WARNING = (
-    f"{_NO_RUN_PREFIX}, but daemons of 0.3.0 or earlier leave no record, so one may be running: "
+    "there is no record of `rotator run`, but daemons of 0.3.0 or earlier leave no record, so one may be running: "
     "stop it first, with `systemctl stop rotator` or `kubectl -n rotator scale deployment rotator --replicas 0`"
 )
 

@@ -44,7 +44,7 @@ class KeyDecision:
     """The fate of one key.
 
     Attributes:
-        cause: the reason for the fate, as a clause such as "it is the served key", or "".
+        cause: the reason for the fate, as a clause such as "it is the current key", or "".
         is_shared: whether the key is kept for another target, so that ``--revoke`` keeps it too.
         restored_limit: the limit that the key gets back, or None if its limit stays.
     """
@@ -165,7 +165,7 @@ def _describe_possible_use(
 ) -> str:
     """Return why the application may have a key, or "" if the key can retire."""
     if not isinstance(entry, RetiringKey) or _is_in_secret(snapshot, entry.value_sha256):
-        return "it is the served key"
+        return "it is the current key"
     if not ledger.tracks_key(entry.hash):
         return "rotator has no record of where it went"
     if entry.removal is RemovalMode.AT_ONCE:

@@ -194,7 +194,7 @@ def test_a_leaked_key_is_replaced_from_inside_a_pod(installed: ClusterInstallati
     leaked = installed.served()
     (installed.shell.folder / "leaked.txt").write_text(leaked)
     installed.follow_guide(until="rotator leaked")
-    assert "OpenRouter rejects the key now" in installed.output_of("rotator leaked")
+    assert "Revoked" in installed.output_of("rotator leaked")
     assert installed.served() != leaked
 
 
@@ -215,7 +215,7 @@ def test_the_rest_of_the_guide_changes_the_configuration_and_uninstalls(
         f"ROTATOR_CONFIG=config.toml OPENROUTER_MANAGEMENT_KEY={installed.sandbox.management_key}"
     )
     (preview,) = blocks("uninstall.md", "Preview the removal")
-    assert ": rotator/main" in installed.shell.run_block(
+    assert "state in rotator/main" in installed.shell.run_block(
         f"export {quickstart_variables}\n{preview}"
     )
     words = ("get", "deployment,configmap,serviceaccount,networkpolicy", "--namespace", NAMESPACE)

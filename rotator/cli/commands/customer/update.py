@@ -164,7 +164,7 @@ def _print_outcome(
         return
     if outcome.new is not None:
         file_or_secret = config.locate_file(location.path) or location.path
-        parts.append(f"{short_hash(outcome.new)} is served at {file_or_secret}")
+        parts.append(f"its key {short_hash(outcome.new)} is in {file_or_secret}")
     if outcome.detail:
         parts.append(outcome.detail)
     echo(f"{outcome.name}: {'; '.join(parts)}")

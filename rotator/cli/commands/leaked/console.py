@@ -127,7 +127,7 @@ class LeakConsole:
         previous, self._previous_result = self._previous_result, result
         if isinstance(result, KeyResult):
             if not self.as_json:
-                print_stop_result(result.leak, result.stop)
+                print_stop_result(result)
         elif self.only_candidate:
             if result.verdict is not KeyVerdict.UNIDENTIFIED:  # the command raises a usage error
                 print_failure(f"nothing was changed: {result.detail}")

@@ -7,16 +7,16 @@ from collections.abc import Sequence
 from typing import Any
 
 from rotator.cli import exit_codes
-from rotator.cli.common.outcome_output import format_replacement, print_next_steps
+from rotator.cli.common.outcome_output import format_replacement
 from rotator.cli.output import echo, is_terminal, print_failure, warn
-from rotator.core.keys.leak_response import LeakAssessment, format_missing_key_advice
+from rotator.core.formatting import short_hash
+from rotator.core.keys.leak_response import format_missing_key_advice
 from rotator.core.keys.owner import KeyRole
 from rotator.services.common.operation_runner import describe_propagation
 from rotator.services.leak_response.results import (
     CandidateResult,
     KeyResult,
     KeyVerdict,
-    StopResult,
 )
 
 _MAX_UNMATCHED_ON_TERMINAL = 10
@@ -45,17 +45,16 @@ def choose_exit_code(result: CandidateResult) -> int:
     return exit_codes.ATTENTION if result.unauthorized else exit_codes.FAILURE
 
 
-def print_stop_result(leak: LeakAssessment, stop: StopResult) -> None:
-    """Print which targets got a new key, whether the leaked key is rejected, and the next steps."""
-    for outcome in stop.replaced:
-        echo(f"{outcome.name}: {format_replacement(outcome)}")
-    print_next_steps(stop.replaced)
+def print_stop_result(result: KeyResult) -> None:
+    """Print whether the leaked key is rejected, which targets got a new key, and the next steps."""
+    leak, stop = result.leak, result.stop
+    revoked = f"Revoked the leaked key {short_hash(result.key.hash)}."
     if stop.propagation_seconds:
-        echo(f"The key is revoked. {describe_propagation(stop.propagation_seconds)}")
+        echo(f"{revoked} {describe_propagation(stop.propagation_seconds)}")
     elif stop.stopped:
-        echo(
-            "OpenRouter rejects the key now." if leak.works else "There is nothing left to revoke."
-        )
+        echo(revoked if leak.works else "There is nothing left to revoke.")
+    for outcome in stop.replaced:
+        echo(format_replacement(outcome))
     if stop.detail:
         report = warn if stop.stopped else print_failure
         report(stop.detail)
@@ -76,7 +75,7 @@ def print_after_wait(result: KeyResult) -> None:
     """Print whether OpenRouter rejects a key after the wait for the disable to propagate."""
     stop = result.stop
     if stop.is_rejected:
-        echo(f"OpenRouter rejects {result.label} now.")
+        echo(f"OpenRouter rejects the leaked key {result.label} now.")
     elif stop.propagation_seconds:
         warn(
             f"{result.label} is not rejected yet. {describe_propagation(stop.propagation_seconds)}"

@@ -151,7 +151,7 @@ def test_one_customer_of_two_groups_has_two_keys_and_one_state(stand: Stand) -> 
     for words in (["--plan", "free"], ["--limit", "70", "--until", "friday"]):
         lines = sorted(stand.call("customer", "set", "acme", *words).stdout.splitlines())
         assert re.fullmatch(
-            r"background/acme: \w+ is served at secret/background-keys/acme", lines[0]
+            r"background/acme: .*[0-9a-f]{12} .*secret/background-keys/acme", lines[0]
         )
         assert words[1] in lines[1]
     for verb, off in (("suspend", True), ("resume", False), ("end", True)):

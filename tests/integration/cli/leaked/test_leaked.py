@@ -27,7 +27,9 @@ def test_a_served_key_is_replaced_and_the_other_old_keys_keep_their_grace(stand:
     result = leaked(stand, f'export OPENROUTER_API_KEY="{leaked_key}"\r\n\n', "--yes")
     assert result.returncode == 0, result.stderr
     assert "The key works. billing-api uses it." in result.stdout
-    assert "OpenRouter rejects the key now." in result.stdout
+    assert (
+        stand.served()[:12] in result.stdout.partition(f"leaked key {hashed(leaked_key)[:12]}")[2]
+    )
     assert not works(stand, leaked_key)
     assert stand.value() != leaked_key
     assert works(stand, stand.value())

@@ -332,7 +332,7 @@ def test_rotate_all_asks_for_confirmation_on_a_terminal(stand: Stand) -> None:
     before = stand.state()
     code, _, output = on_a_terminal(stand, "n\n", "rotate", "--all")
     assert code != 0
-    assert "acting on instance test" in output
+    assert "acting on secret/rotator" in output
     assert "Replace the keys of all 2 targets? [y/N]" in output
     assert stand.state() == before
     assert on_a_terminal(stand, "y\n", "rotate", "--all")[0] == 0

@@ -66,19 +66,16 @@ def test_status_and_check_warn_if_rotator_has_not_run_recently(stand: Stand) -> 
 def test_status_warns_that_old_keys_stay_enabled_if_only_manual_rotations_have_run(
     stand: Stand,
 ) -> None:
-    assert "no record" not in stand.call("status").stdout
+    assert "old keys" not in stand.call("status").stdout
     stand.call("rotate", "--all")
-    assert (
-        "there is no record of `rotator run`, which is what disables old keys: start"
-        in stand.call("status").stdout
-    )
+    assert "`rotator service install`" in stand.call("status").stdout.partition("old keys")[2]
     assert stand.document("status")["last_run"] is None
     (last_run_check,) = (
         check for check in stand.document("check")["checks"] if check["name"] == "last run"
     )
     assert last_run_check["warning"]
     stand.call("run", "--once")
-    assert "no record" not in stand.call("status").stdout
+    assert "old keys" not in stand.call("status").stdout
 
 
 def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(

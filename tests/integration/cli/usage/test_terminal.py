@@ -106,8 +106,8 @@ def test_rotating_many_targets_shows_progress_only_on_a_terminal(stand: Stand) -
     stand.write(names)
     lines = on_a_terminal(stand, "rotate", *names)
     assert any(re.search(r"\] +1/10  about \w+ left\b", line) for line in lines)
-    results = [line.removeprefix("\x1b[K") for line in lines if "->" in line]
-    assert sorted(line.partition(":")[0] for line in results) == names
+    results = [line.removeprefix("\x1b[K") for line in lines if re.search("[0-9a-f]{12}", line)]
+    assert sorted(line.split()[0] for line in results) == names
     assert stand.call("rotate", *names).stderr == ""
 
 
@@ -337,18 +337,16 @@ def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> N
         return " ".join(line.strip() for line in on_a_terminal(stand, *words))
 
     day = r"\w+day, 20\d\d-\d\d-\d\d, \d\d:\d\d UTC"
+    old = stand.served()[:12]
     rotated = terminal_output("rotate", "billing-api")
-    assert "(version 2) No hook runs for billing-api: restart each" in rotated
-    assert "The key is now served." in rotated
-    assert re.search(f"The replaced key is not disabled before {day}, so that", rotated)
-    assert "To undo this, run `rotator rollback billing-api`." in rotated
-    assert "To undo this, run `rotator rollback billing-api`." in terminal_output(
-        "rollback", "billing-api"
-    )
+    new = stand.served()[:12]
+    assert re.search(f"new key {new}.* restart .*replaced key {old} .*{day}", rotated)
+    assert "rotator rollback" not in rotated, "the restart is the only next step"
+    assert re.search(f"{old}.*replaced key {new}", terminal_output("rollback", "billing-api"))
     retired = terminal_output("retire", "billing-api")
     assert re.search(f"again, run `rotator rollback billing-api` before {day}", retired)
     leaked = terminal_output("rotate", "billing-api", "--compromised")
-    assert "Requests that still use a disabled key are rejected." in leaked
+    assert re.search(f"disabled.*{old}.*requests fail", leaked)
     assert terminal_output("customer", "set", "acme", "--limit", "2/day").endswith(
         " acme may spend $2/day. acme had limit $60/month before."
     )

@@ -30,7 +30,7 @@ path = "/usr/bin:/bin"
 
     output = capture_terminal(stand, "rotate", "billing-api", on_output=end_restart)
     remaining = output.rpartition(ERASE)[2]
-    assert "The key is now served" in remaining
+    assert stand.served()[:12] in remaining
     assert "waiting" not in remaining
 
 
@@ -70,3 +70,19 @@ def test_keys_needs_one_line_for_each_key_at_120_columns(stand) -> None:
     assert sorted(row[:12] for row in rows) == sorted(key[:12] for key in stand.issued())
     assert max(map(cell_len, rows)) < 120
     assert all(text in "".join(rows) for text in (name, "(old key)", "staging"))
+
+
+def test_a_rotation_that_needs_no_manual_restart_names_the_rollback(stand) -> None:
+    stand.write(more='[[hook]]\non = "published"\ncall = ["/bin/true"]\n')
+    stand.call("run", "--once")
+    assert "`rotator rollback billing-api`" in capture_terminal(stand, "rotate", "billing-api")
+
+
+def test_check_begins_with_its_result_and_its_warnings_and_names_every_check(stand) -> None:
+    stand.call("rotate", "billing-api")
+    checks = stand.document("check")["checks"]
+    warnings = [check["name"] for check in checks if check["warning"]]
+    first, *lines = capture_terminal(stand, "check").rpartition(ERASE)[2].splitlines()
+    assert f"{len(warnings)} warning" in first
+    assert warnings[0] in lines[0]
+    assert all(check["name"] in " ".join(lines) for check in checks)

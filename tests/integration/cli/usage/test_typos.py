@@ -158,9 +158,7 @@ def test_echoed_arguments_are_redacted_and_escaped(
 def test_high_impact_commands_first_print_the_instance_that_they_act_on(stand: Stand) -> None:
     for words in (("--all",), ("billing-api", "--compromised")):
         first = stand.call("rotate", *words).stderr.splitlines()[0]
-        assert first.startswith(
-            "rotator: acting on instance test, with secret/rotator at http://127"
-        )
+        assert first.startswith("rotator: acting on secret/rotator at http://127")
     assert "acting on" not in stand.call("rotate", "billing-api").stderr
 
 
