@@ -16,6 +16,8 @@ from rotator.core.formatting import (
     quote_untrusted,
     short_hash,
 )
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT
+from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, KeyLimit, get_limit_period_start
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.core.spending.key_rule import KeyRule, KeyState, explain_disabled, is_at_limit
@@ -26,9 +28,9 @@ from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.key_rule.enforcer import select_candidates
 from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
 from rotator.engine.storage.key_records import may_enable_later, read_records, update_record
-from rotator.errors import RotatorError, ServiceError
+from rotator.errors import OperatorActionRequiredError, RotatorError, ServiceError
 from rotator.ports import KeyIssuer
-from rotator.services.common.account_keys import list_account_keys
+from rotator.services.common.account_keys import fetch_keys_by_hash, list_account_keys
 from rotator.services.common.clock import current_time
 from rotator.services.common.connection import Caller, current_operator, open_runtime
 from rotator.services.common.errors import CancelledError, InvalidRequestError
@@ -225,9 +227,11 @@ def change_key_state(
         is_pending = may_enable_later(runtime.context(asks=False), key, has_rule=has_rule)
         if key.disabled is request.disabled and not is_pending:
             return KeyStateResult(entry.key, changed=False)
+        if request.disabled and caller.has_terminal:  # do not ask, and then refuse
+            _check_change(runtime, entry.key, mode, caller)
         if request.disabled and not confirm(entry):
             raise CancelledError
-        context = _begin_change(runtime, entry.key, mode)
+        context = _begin_change(runtime, entry.key, mode, caller)
         set_key_disabled(context, entry.key, disabled=request.disabled, by=current_operator())
         if request.disabled:
             _keep_disabled(context, key, has_rule=has_rule)
@@ -273,11 +277,10 @@ def change_key_limit(
                 f"`rotator keys limit --except {short_hash(entry.key.hash)}`"
             )
         if caller.has_terminal:  # do not ask about a change that would then be refused
-            owners = find_owners(*runtime.load_targets(runtime.context()))
-            _ensure_unused(owners, entry.key, Mode.KEYS_LIMIT)
+            _check_change(runtime, entry.key, Mode.KEYS_LIMIT, caller)
         if not confirm(entry):
             raise CancelledError
-        context = _begin_change(runtime, entry.key, Mode.KEYS_LIMIT)
+        context = _begin_change(runtime, entry.key, Mode.KEYS_LIMIT, caller)
         limit = request.resolve_limit(entry.key)
         set_unmanaged_key_limit(context, entry.key, limit, by=current_operator())
         if rule.limit is not None:  # The limit is the operator's, even if it equals the default.
@@ -285,16 +288,50 @@ def change_key_limit(
     return entry.key
 
 
-def _begin_change(runtime: Runtime, key: IssuedKey, mode: Mode) -> Context:
+def _begin_change(runtime: Runtime, key: IssuedKey, mode: Mode, caller: Caller) -> Context:
     """Check that no target or customer has the key, and audit the start of the process.
 
     Call this after the prompt, because a target may get the key while the prompt waits.
     """
-    owners = find_owners(*runtime.load_targets(runtime.context()))
-    _ensure_unused(owners, key, mode)
-    context = runtime.context()
+    context = _check_change(runtime, key, mode, caller)
     runtime.audit_start(context)
     return context
+
+
+def _check_change(runtime: Runtime, key: IssuedKey, mode: Mode, caller: Caller) -> Context:
+    """Return the context for changing a key, or raise `KeyInUseError` if a target may have it."""
+    try:
+        context = runtime.context()
+    except OperatorActionRequiredError:
+        if runtime.ledgers.read(INSTALLATION_DOCUMENT).version:
+            raise
+        _ensure_leftover(runtime.config, key, caller)
+        return runtime.context(asks=False)
+    _ensure_unused(find_owners(*runtime.load_targets(context)), key, mode)
+    return context
+
+
+def _ensure_leftover(config: Config, key: IssuedKey, caller: Caller) -> None:
+    """Refuse a key that may be in use after an uninstall, when only the secrets tell who has it."""
+    # Read-only, because loading the customers would otherwise write new state.
+    with open_runtime(config, Mode.READ_ACCOUNT, caller) as runtime:
+        owners = find_owners(*runtime.load_targets(runtime.context()))
+        keys = fetch_keys_by_hash(runtime.issuer, caller.warn)
+    # The installation that created the keys in this configuration's secrets was this one.
+    markers = (parse_marker(keys[known].name) for known in owners.known if known in keys)
+    own_ids = {marker.installation for marker in markers if marker is not None}
+    marker = parse_marker(key.name)
+    if (owner := owners.known.get(key.hash)) is not None:
+        cause = f"{owner.target} still has"
+    elif owners.unreadable_targets:
+        cause = f"{format_names(owners.unreadable_targets)} could not be read, and may have"
+    elif marker is not None and marker.installation not in own_ids:
+        cause = "rotator has no state here, and another installation may use"
+    else:
+        return
+    raise OperatorActionRequiredError(
+        f"{cause} the key {short_hash(key.hash)}. To change it anyway, use OpenRouter's console"
+    )
 
 
 def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:

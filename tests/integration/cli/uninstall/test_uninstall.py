@@ -10,9 +10,10 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.cli.leaked.harness import leaked
+from tests.integration.cli.leaked.harness import hashed, leaked, on_a_terminal
 from tests.integration.cli.vault.harness import prepared
 from tests.integration.daemon.harness import running
+from tests.support.customers import GROUP
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
@@ -209,3 +210,24 @@ def test_the_uninstall_policy_suffices_to_remove_all_state_from_a_real_vault(
         f"{prefix}/apps/billing-api", raise_on_deleted_version=True
     )
     admin.adapter.close()
+
+
+def test_afterwards_only_leftover_keys_can_be_disabled_and_no_state_returns(stand: Stand) -> None:
+    stand.write(more=GROUP)
+    stand.call("customer", "add", "acme")
+    (customers_key,) = stand.issued()
+    stand.call("run", "--once")
+    old = stand.served()
+    stand.call("rotate", "billing-api")
+    assert stand.call("uninstall", "--yes").exit_code == 0
+    name = re.sub("[0-9a-f]{16}", "f" * 16, stand.issued()[old]["name"], count=1)
+    of_another_installation = hashed(stand.make_key(name))
+    for key in (stand.served(), customers_key, of_another_installation):
+        code, output = on_a_terminal(stand, "y\n", words=("keys", "disable", key))
+        assert (code, "console" in output, "[y/N]" in output) == (3, True, False), output
+        assert stand.sandbox.account.works(key)
+    assert stand.call("keys", "disable", old, "--yes").exit_code == 0
+    assert not stand.sandbox.account.works(old)
+    assert stand.call("keys", "enable", old).exit_code == 0
+    assert stand.sandbox.account.works(old)
+    assert left(stand) == []
