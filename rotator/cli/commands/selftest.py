@@ -98,6 +98,7 @@ def _parse_key_hash_option(value: str) -> str:
     metavar="HASH",
     help="The hash of an existing key in another workspace. Check that OpenRouter does not report this key as not found (HTTP 404), which rotator would take for a deletion. The key is not changed.",
 )
+@click.option("--verbose", is_flag=True, help="Also list the checks that passed or were skipped.")
 @key_file_option
 @base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")
 @network_options
@@ -111,6 +112,7 @@ def selftest(
     free_model: str | None,
     paid_model: str | None,
     other_workspace_key: str | None,
+    verbose: bool,
     key_file: Path | None,
     base_url: str,
     network: NetworkOptions,
@@ -151,7 +153,7 @@ def selftest(
         _choose_account(session, key_file, base_url, network),
         request,
         confirm=confirm,
-        observer=_SelftestPrinter(quiet=as_json),
+        observer=_SelftestPrinter(quiet=as_json, verbose=verbose),
         catch_interrupts=InterruptFlag().catch_signals,
     )
     report = result.report
@@ -160,7 +162,7 @@ def selftest(
             _report_to_json(report, custom_base_url=result.base_url.rstrip("/") != DEFAULT_BASE_URL)
         )
     else:
-        _print_summary(report)
+        _print_summary(report, options, verbose=verbose)
     if report.count(SelftestVerdict.FAIL) or not report.complete:
         return exit_codes.FAILURE
     return exit_codes.ATTENTION if report.leftover_keys else exit_codes.DONE
@@ -212,12 +214,13 @@ class _SelftestPrinter:
     """Prints results as they arrive, unless `quiet`. Leftover test keys are always reported."""
 
     quiet: bool
+    verbose: bool
 
     def on_result(self, result: AssumptionResult) -> None:
-        """Print one check's verdict and, after a failure, its impact. Prints nothing if `quiet`."""
-        if self.quiet:
-            return
+        """Print a check that failed or had an error, and with `verbose` any other check too."""
         failed = result.verdict is SelftestVerdict.FAIL
+        if self.quiet or not (failed or result.error or self.verbose):
+            return
         verdict = result.verdict.upper() if failed else result.verdict
         echo(
             f"{verdict:<8} {result.check:<{_CHECK_ID_WIDTH}}  {result.detail}",
@@ -236,7 +239,7 @@ class _SelftestPrinter:
         )
 
 
-def _print_summary(report: SelftestReport) -> None:
+def _print_summary(report: SelftestReport, options: SelftestOptions, *, verbose: bool) -> None:
     """Print the counts of verdicts and test keys, and what the operator still has to do."""
     passed, failed, skipped = map(report.count, SelftestVerdict)
     keys = (
@@ -251,18 +254,30 @@ def _print_summary(report: SelftestReport) -> None:
         echo(f"The test {cause} and is incomplete: run it again.", color=WARNING_COLOR)
     if failed:
         echo("Please report the failure, with the output of `rotator selftest --json`.")
-    skipped_checks = {
-        result.check for result in report.results if result.verdict is SelftestVerdict.SKIPPED
+    _print_unchecked(report, options, verbose=verbose)
+
+
+def _print_unchecked(report: SelftestReport, options: SelftestOptions, *, verbose: bool) -> None:
+    """Print what the self-test has not checked, ending with the most important assumption."""
+    skipped = {
+        result.check: result.detail
+        for result in report.results
+        if result.verdict is SelftestVerdict.SKIPPED
     }
-    if SelftestCheck.LAST_USED_AT in skipped_checks:
+    if skipped and not verbose:
+        echo(f"Skipped (--verbose says why): {', '.join(skipped)}.")
+    echo(
+        "Not tested: three manual checks (see `rotator docs selftest`), and changes to guardrails, "
+        f"policies and allowlists{':' if verbose else '.'}"
+    )
+    for route in UNTRIED_WRITE_ROUTES if verbose else ():
+        echo(f"  {route}")
+    if (cause := skipped.get(SelftestCheck.LAST_USED_AT)) is not None:
         echo(
-            "The most important assumption, last_used_at, was not checked: see --free-model.",
+            "The most important check, whether OpenRouter reports a key's last use, was skipped: "
+            f"{cause if options.free_model else 'add `--free-model MODEL:free`'}.",
             color=WARNING_COLOR,
         )
-    echo("Not tried, because they would change guardrails, policies or allowlists:")
-    for route in UNTRIED_WRITE_ROUTES:
-        echo(f"  {route}")
-    echo("Three assumptions need a manual check: see `rotator docs selftest`")
 
 
 def _report_to_json(report: SelftestReport, *, custom_base_url: bool) -> dict[str, Any]:

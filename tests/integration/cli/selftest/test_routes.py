@@ -77,7 +77,7 @@ def test_every_route_of_the_adapter_is_tried_or_is_a_write_that_is_named(stand: 
     with closing(OpenRouterIssuer(settings, lambda: management_key, SystemClock())) as issuer:
         call_every_method(stand, issuer)
     used = take_routes(stand)
-    result = stand.call("selftest", "--yes")
+    result = stand.call("selftest", "--yes", "--verbose")
     assert result.exit_code == 0, result.output
     untried = used - take_routes(stand)
     assert untried == set(UNTRIED_WRITE_ROUTES)

@@ -142,9 +142,10 @@ def test_every_check_can_pass_and_nothing_else_changes(stand: Stand) -> None:
 def test_by_default_no_model_is_called_and_what_was_not_checked_is_skipped(stand: Stand) -> None:
     result = stand.call("selftest", "--yes")
     assert result.exit_code == 0, result.output
-    assert set(re.findall(r"^skipped +(\w+) +\w", result.stdout, re.MULTILINE)) == {
+    assert set(re.findall(r"\w+", result.stdout)) & set(SelftestCheck) == {
         "zero_limit_blocks", "key_creator", "listing_page_size", "other_workspace_key", "last_used_at",
     }  # fmt: skip
+    assert "--free-model" in result.stdout
     assert "26 passed, 0 failed, 5 skipped; 6 test keys created and deleted." in result.stdout
     assert stand.sandbox.calls.count("openrouter", path="*/completions") == 0
 

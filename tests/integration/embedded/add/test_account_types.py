@@ -308,7 +308,7 @@ def test_the_reported_delay_of_a_revocation_fails_neither_selftest_nor_leaked(us
     user.account.deviations.propagation_seconds_missing = True
     user.account.deviations.unreported_propagation_seconds = 66
     user.add(user.env)
-    assert "pass disable_propagation" in user.run("selftest", "--yes")
+    assert "pass disable_propagation" in user.run("selftest", "--yes", "--verbose")
     assert "OpenRouter rejects" in leak(user)
 
 
