@@ -184,7 +184,7 @@ def _describe_bookkeeping(target: ReconciledTarget) -> str:
     served = target.status.served
     if served is not None and not served.minted_by_us:
         return f"tracking the existing key {short_hash(served.hash)}"
-    return "updated its ledger"
+    return "updated its records"
 
 
 def _format_target(target: ReconciledTarget) -> Iterator[str]:

@@ -104,11 +104,15 @@ def print_global_warnings(report: StatusReport) -> None:
 
 
 def print_last_run(config: Config, report: StatusReport) -> None:
-    """Print the instance, its store's address, and when rotator last ran there."""
-    if report.last_run is not None:
-        echo(
-            f"{'Instance ' if is_terminal() else ''}{config.instance} at {config.backend.location}: {report.last_run[1]}"
-        )
+    """Print when rotator last ran. Name the installation too, unless it is this machine's own."""
+    if report.last_run is None:
+        return
+    _, description = report.last_run
+    if is_terminal() and config.vault is None:
+        echo(f"{description}.")
+    else:
+        prefix = "Instance " if is_terminal() else ""
+        echo(f"{prefix}{config.instance} at {config.backend.location}: {description}")
 
 
 def report_row_errors(rows: Iterable[StatusRow]) -> None:

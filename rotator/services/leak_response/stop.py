@@ -145,9 +145,8 @@ class KeyStopper:
         target = self._context.fleet.index.find_target(self._key.leak.owner.target or "")
         if target is not None and target.files:
             self._scope.caller.warn(
-                f"the keys of {target.name} are written to {format_names(target.files)}. If the "
-                "key leaked from there, the new key will leak too: close that leak, then run "
-                f"`rotator rotate {target.name} --compromised`."
+                f"if the key leaked from {format_names(target.files)}, the new key will leak too: "
+                f"close that leak, then run `rotator rotate {target.name} --compromised`."
             )
 
     def _execute(

@@ -78,7 +78,6 @@ class UninstallPlan:
         unmanaged_keys: by hash, what the rule for unmanaged keys has done.
     """
 
-    document_count: int
     has_liveness_record: bool
     unconfigured_targets: tuple[str, ...]
     due_keys: tuple[OldKeyEntry, ...]
@@ -204,7 +203,6 @@ def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> Unins
     configured = {target.name for target in config.targets}
     configured |= {group.name for group in config.groups}
     return UninstallPlan(
-        document_count=len(documents),
         has_liveness_record=liveness is not None,
         unconfigured_targets=tuple(
             name for name in ledgers if config_entry_name(name) not in configured

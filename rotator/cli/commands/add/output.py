@@ -12,9 +12,10 @@ from rotator.cli.common.outcome_output import (
 )
 from rotator.cli.common.preview import Row, describe_key, print_rows
 from rotator.cli.common.target_format import shorten_hook_failure
-from rotator.cli.output import echo, print_failure, terminal_width, warn
+from rotator.cli.output import echo, print_failure, warn
 from rotator.core.formatting import (
     format_limit,
+    format_names,
     format_time_ago,
     format_time_until,
     pluralize,
@@ -240,7 +241,10 @@ def print_configured(plan: AddPlan, config_file: Path) -> None:
     for target in plan.targets:
         if target.removes_limit:
             echo(f"{target.name}: removed the limit")
-    if plan.changes_config:
+    added = [target.name for target in plan.targets if target.origin is TargetOrigin.NEW]
+    if plan.changes_config and added:
+        echo(f"Added {format_names(added)} to {config_file}.")
+    elif plan.changes_config:
         echo(f"{'Updated' if plan.new_store is None else 'Created'} {config_file}.")
 
 
@@ -261,45 +265,44 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
             echo(f"{outcome.name}: {format_hook_success(outcome.delivery)}")
     for note in _list_notes(result):
         echo(note)
-    steps = list(_list_next_steps(result))
-    if not steps:
-        return
-    echo()
-    echo("Next steps:")
-    commands = [shlex.join((*rotator, *arguments)) for arguments, _ in steps]
-    width = max(map(len, commands))
-    for command, (_, purpose) in zip(commands, steps, strict=True):
-        line = f"  {command.ljust(width)}  # {purpose}"
-        echo(line if len(line) <= terminal_width() else f"  {command}", wrap=False)
+    for name, kind in _list_untested_commands(result):
+        command = shlex.join((*rotator, "deliver", name))
+        echo(f"The {kind} command has not passed a test yet: `{command}` runs it.")
+    if steps := dict(_list_next_steps(result)):
+        echo()
+        echo(f"Next, {' and '.join(steps.values())}:")
+        commands = (shlex.join((*rotator, *arguments)) for arguments in steps)
+        echo(f"  {' && '.join(commands)}", wrap=False)
+
+
+def _list_untested_commands(result: AddResult) -> Iterator[tuple[str, str]]:
+    """Yield each target whose new command has not succeeded yet, with "push" or "restart"."""
+    tested = {outcome.name for outcome in result.deliveries.outcomes if outcome.is_success}
+    if result.plan.untested_restart and tested:
+        return  # All targets of one request have the same restart command, so one trial tests it.
+    for target in result.plan.targets:
+        if target.name in tested:
+            continue
+        if target.hook is not None:
+            yield target.name, "push" if target.hook.hook.is_push else "restart"
+        elif target.hook_moves:
+            yield target.name, "restart"
 
 
 def _list_next_steps(result: AddResult) -> Iterator[tuple[tuple[str, ...], str]]:
     """Yield the arguments and the purpose of each command to run next, in the quickstart's order."""
     targets = result.plan.targets
-    tested = {outcome.name for outcome in result.deliveries.outcomes if outcome.is_success}
-    # All targets of one request have the same restart command, so one trial tests it.
-    if not (result.plan.untested_restart and tested):
-        for target in targets:
-            if target.name not in tested and (target.matches or target.hook):
-                yield ("deliver", target.name), _describe_delivery_test(target)
     if _is_daemon_running(result):
         return
     limited = (target for target in targets if target.limit or target.confirms_limit)
     if any(not (target.creates_key or target.is_exempt) for target in limited):
         yield ("run", "--once"), "apply the limit now"
     if any(target.unsets_limit and target.key and target.key.disabled for target in targets):
-        yield ("run", "--once"), "enable the key, if its limit disabled it"
+        yield ("run", "--once"), "enable the key if its limit disabled it"
     if not find_schedules(result.config.source):
         if any(target.origin is TargetOrigin.NEW for target in targets):
-            yield ("selftest",), "check rotator against your account"
-        yield ("service", "install"), "rotate keys on schedule"
-
-
-def _describe_delivery_test(target: TargetPlan) -> str:
-    """Return what `rotator deliver` would test, in the terms of the options of `add`."""
-    if target.hook is None:
-        return "test the delivery of the key"
-    return f"test the {'push' if target.hook.hook.is_push else 'restart'} command"
+            yield ("selftest",), "test your account"
+        yield ("service", "install"), "schedule the rotations"
 
 
 def _is_daemon_running(result: AddResult) -> bool:

@@ -21,6 +21,7 @@ def print_summary(file: Path, result: InitResult) -> None:
     _print_state_notes(result)
     echo()
     _print_contents(file, result.targets, "Nothing was changed in Vault or at OpenRouter.")
+    echo("Keep this file: it identifies this installation's keys.")
 
 
 def _print_contents(file: Path, targets: Sequence[ProposedTarget], remark: str) -> None:
@@ -78,15 +79,9 @@ def print_next_steps(
     if not result.state.writable and not result.has_dedicated_mount:
         echo(f"  {_format_mount_command(result.dedicated_mount)}", wrap=False)
     _print_exports(file, access, config_is_found=config_is_found)
-    echo("  rotator plan          # preview what rotator will do", wrap=False)
-    echo("  rotator run --once    # do what is due now, such as creating a first key", wrap=False)
+    echo("  rotator plan    # preview what `rotator run` will do", wrap=False)
     echo()
-    echo("Keep this file: it identifies this installation's keys. To run rotator permanently:")
-    echo()
-    echo("  with systemd     `rotator docs install-systemd`", wrap=False)
-    echo("  in a container   `rotator docs install-container`", wrap=False)
-    echo("  on Kubernetes    `rotator docs install-kubernetes`", wrap=False)
-    echo("  in a terminal    rotator run", wrap=False)
+    echo("`rotator docs vault` has the remaining steps.")
 
 
 def print_monitoring_next_steps(

@@ -85,7 +85,7 @@ def test_without_any_key_there_is_a_target_for_a_first_one(newcomer: Newcomer) -
     assert (target.name, target.secret.path) == ("billing", "secret/apps/billing")
     output = " ".join(result.stdout.split())
     assert "own data will be in secret/rotator. If applications can write there" in output
-    assert "with systemd `rotator docs install-systemd`" in output
+    assert "rotator plan" in output
     refused = newcomer.rotator("run", "--once")
     assert refused.exit_code == 0, refused.output
     assert "OPENROUTER_API_KEY" in newcomer.sandbox.vault.read("apps/billing")["data"]
