@@ -279,6 +279,13 @@ def summarize_group(
         for customer in customer_list.ignored_stops
         if customer in customers and customers[customer].access is AccessState.SUSPENDED
     }
+    warnings = list(customer_list.ignored_stop_warnings(stopped))
+    exempt = tuple(customer for customer, status in served_here.items() if has_exempt_key(status))
+    if exempt:
+        warnings.append(
+            f"the limit is not enforced yet for {format_names(exempt, 5)} "
+            f"(`rotator status {served_here[exempt[0]].target.name}` says why)"
+        )
     return GroupSummary(
         name=customer_list.group.name,
         counts=count_customers(customers.values()).by_access,
@@ -287,8 +294,6 @@ def summarize_group(
         without_key=tuple(customer for customer in without_key if customer not in pending),
         served_by=served_by_sibling,
         notes=tuple(map(str, customer_list.warnings())),
-        warnings=tuple(customer_list.ignored_stop_warnings(stopped)),
-        exempt=tuple(
-            customer for customer, status in served_here.items() if has_exempt_key(status)
-        ),
+        warnings=tuple(warnings),
+        exempt=exempt,
     )

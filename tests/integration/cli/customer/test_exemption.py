@@ -81,3 +81,13 @@ def test_spending_counts_after_the_exempt_key_is_deleted_in_the_console(stand, k
     (successor,) = (record for record in stand.issued().values() if "acme" in record["name"])
     assert successor["limit"] == 0
     assert stand.document("spend", "acme")["spending"][0]["allowance"]["spent"] == 60
+
+
+@pytest.mark.usefixtures("key")
+def test_status_names_the_customer_while_the_limit_is_not_enforced(stand):
+    (note,) = stand.document("status")["groups"][0]["notes"]
+    assert "not enforced" in note
+    assert "acme" in note
+    assert note in run(stand, "status")
+    run(stand, "customer", "set", "acme", "--limit", "100", "--until", "friday")
+    assert "not enforced" not in run(stand, "status")
