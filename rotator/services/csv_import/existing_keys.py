@@ -47,6 +47,7 @@ class ExistingKey:
         is_exempt: whether the key has spent the customer's limit, and keeps its own limit for now.
         first_rotation: when the key is replaced, or None if no rotation is scheduled.
         new_limit: the limit that the key gets, or None if its amount and period stay.
+        spent: the spending that counts against the customer's limit.
         lost_expiry: the key's expiry, if a rotation lets the customer's access outlast it.
     """
 
@@ -58,6 +59,7 @@ class ExistingKey:
     is_exempt: bool
     first_rotation: datetime | None
     new_limit: KeyLimit | None
+    spent: float
     lost_expiry: datetime | None
 
 
@@ -173,6 +175,7 @@ def _build_existing_key(
         is_exempt=adopted.served.limit_kept and not find_ending_exemptions(adopted),
         first_rotation=forecast_first_rotation(adopted),
         new_limit=None if is_unchanged else limit,
+        spent=budget.reported_spent if budget is not None else 0.0,
         lost_expiry=key.expires_at
         if renewal and snapshot.target.access is not AccessState.ENDED
         else None,

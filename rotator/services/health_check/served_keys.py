@@ -275,11 +275,7 @@ def _check_named_targets(
                 detail = f"{name} has spent {spent}: requests are rejected {format_until_reset(usage.resets_at)}"
             if usage.limit == 0:
                 detail = f"{name} may spend nothing: its limit is $0"
-            hint = "raise its `limit` in the configuration"
-            if row.target.key.limit is None:
-                hint = "raise the key's limit at OpenRouter, or set `limit` in the configuration"
-            if row.target.group in primary_groups:
-                hint = f"`rotator customer set {name} --limit USD --until DAY` raises the limit temporarily"
+            hint = _suggest_higher_limit(row, primary_groups, is_lifetime=usage.resets_at is None)
             yield _build_warning(detail, hint)
         elif usage is not None:
             remaining = (
@@ -292,6 +288,19 @@ def _check_named_targets(
                 hint = "OpenRouter rejects a request that could cost more: lower max_tokens, or raise the limit"
             detail = f"{name}: its key is enabled, with {remaining}"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=bool(hint))
+
+
+def _suggest_higher_limit(
+    row: StatusRow, primary_groups: Collection[str], *, is_lifetime: bool
+) -> str:
+    if row.target.group in primary_groups:
+        command = f"rotator customer set {row.target.name} --limit USD"
+        if is_lifetime:  # The end of a temporary increase would take back paid credit.
+            return f"for prepaid credit, run `{command}` with the total of all payments. Otherwise, change the plan or the limit"
+        return f"`{command} --until DAY` raises the limit temporarily"
+    if row.target.key.limit is None:
+        return "raise the key's limit at OpenRouter, or set `limit` in the configuration"
+    return "raise its `limit` in the configuration"
 
 
 def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckResult]:

@@ -61,7 +61,13 @@ def _print_limits(keys: Sequence[ExistingKey]) -> None:
                 if limit.reset
                 else "only once you raise it above the spending"
             )
-            line += f"; already spent, so the limit applies {when}. Until then, a new key can spend nothing"
+            effect = "can spend without limit" if key.limit is None else "keeps its own limit"
+            line += (
+                f"; already spent, so the limit applies {when}. Until then, the existing key "
+                f"{effect}, and a new key can spend nothing"
+            )
+        elif existing.spent and limit.amount is not None:
+            line += f"; {format_money(existing.spent)} is already spent"
         is_raised = key.limit is not None and (limit.amount is None or limit.amount > key.limit)
         (raised if is_raised else lowered).append(line)
     _print_list("limit", "will be raised", raised)

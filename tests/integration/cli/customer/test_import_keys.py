@@ -193,3 +193,22 @@ def test_without_the_option_a_column_of_keys_is_ignored_with_a_warning(shop):
     assert 'the existing keys in the column "My token" are not managed' in output
     assert "`--key-column 'My token'`" in output
     assert key_of(shop, "acme") is None
+
+
+def test_the_preview_shows_that_earlier_spending_counts_against_an_imported_balance(shop):
+    shop.times.shift = timedelta(days=-60)
+    key = make_key(shop, 8, limit=20, limit_reset=None)
+    shop.times.shift = timedelta()
+    assert "$8" in import_rows(shop, f"acme,{key},credit,,12", options=["--dry-run"])
+
+
+@pytest.mark.parametrize("limit", [None, 500])
+def test_the_preview_says_whether_an_exempt_key_has_no_limit(shop, limit):
+    row = f"acme,{make_key(shop, 12, limit=limit)},credit,,10"
+    assert ("without limit" in import_rows(shop, row, options=["--dry-run"])) is (limit is None)
+
+
+def test_check_does_not_advise_a_top_up_of_prepaid_credit_that_expires(shop):
+    import_rows(shop, f"acme,{make_key(shop, 10, limit=10, limit_reset=None)},credit,,10")
+    run(shop, "run", "--once")
+    assert "`rotator customer set customers/acme --limit USD`" in run(shop, "check", "acme")
