@@ -321,6 +321,7 @@ def test_the_documented_spending_commands_run(november: Stand, tmp_path: Path) -
     for shown, real in (
         ("2026-11", "2025-11"),
         ("aecf12aaab45", unknown[:12]),
+        ("--default 50/month", "--default 50/month --yes"),
     ):
         assert shown in script
         script = script.replace(shown, real)
