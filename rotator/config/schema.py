@@ -378,7 +378,7 @@ class UnmanagedKeysConfig(ConfigTable):
     """When that limit resets: `"daily"`, `"weekly"`, `"monthly"` or `"never"`."""
     over_limit: Literal["refuse", "disable"] = "refuse"
     """With `"disable"`, a key that reaches any limit above $0 is disabled until the reset."""
-    exceptions: tuple[Annotated[str, string_validator(_parse_key_hash, "HASH")], ...] = ()
+    exceptions: tuple[Annotated[str, string_validator(_parse_key_hash, "3f9a21c07b44…")], ...] = ()
     """The whole hashes of the keys that the rule neither caps nor disables."""
 
     def to_rule(self) -> KeyRule:

@@ -57,15 +57,15 @@ class KeyRuleJob(BackgroundJob):
         state = self._state
         previous = self._report
         keys = previous.keys
-        is_complete = False
+        has_resync = False
         while self._listings:
             listing, is_resync = self._listings.popleft()
             # Only a resync lists the workspaces that no target uses.
             listed = {key.workspace_id for key in listing.keys.values()}
             keys = {key.hash: key for key in keys.values() if key.workspace_id not in listed}
             keys = dict(listing.keys) if listing.is_complete else keys | dict(listing.keys)
-            is_complete |= listing.is_complete
             if is_resync:
+                has_resync = True
                 previous.skipped.clear()
         if (context := state.context) is None or not state.may_act():
             return
@@ -74,7 +74,7 @@ class KeyRuleJob(BackgroundJob):
         )
         # Half of each minute's writes stay free, so that sign-ups can still skip the spacing.
         seconds = state.config.daemon.watch.total_seconds() / 2
-        self._report = report = enforcer.run(keys, is_complete=is_complete, seconds=seconds)
+        self._report = report = enforcer.run(keys, is_resync=has_resync, seconds=seconds)
         if report.error and report.error != previous.error:
             _log.error("%s, will retry: %s", RULE_FAILURE, report.error)
         now = context.clock.now()

@@ -17,8 +17,9 @@ from rotator.cli.common.session import is_confirmed, pass_session, terminal_call
 from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
 from rotator.cli.output import echo, warn
 from rotator.config import Config
-from rotator.core.formatting import format_names, pluralize
+from rotator.core.formatting import format_names, pluralize, short_hash
 from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
+from rotator.core.spending.key_rule import KeyState
 from rotator.services.common.errors import CancelledError
 from rotator.services.schedule import lookup
 from rotator.services.schedule.remove import describe_removable
@@ -157,9 +158,25 @@ def _print_plan(config: Config, plan: UninstallPlan | None, *, lists_keys: bool)
         leaked = sum(key.compromised for key in enabled)
         note = f", including {pluralize(leaked, 'leaked key')}" if leaked else ""
         echo(f"{pluralize(len(enabled), 'old key')} will stay enabled{note}.")
+    _print_unmanaged_keys(plan)
     if not plan.has_liveness_record and config.vault is not None:  # 0.3.0 had only Vault
         warn(LEGACY_DAEMON_WARNING)
     _warn_about_schedules(config)
+
+
+def _print_unmanaged_keys(plan: UninstallPlan) -> None:
+    """Print what becomes of the keys that the rule for unmanaged keys has changed."""
+    records = plan.unmanaged_keys
+    for state, sentence in (
+        (KeyState.DISABLED, "rotator will enable {} that it disabled at a limit"),
+        (KeyState.IN_DOUBT, "{} may have been revoked, and will stay disabled"),
+    ):
+        if keys := [short_hash(key) for key, record in records.items() if record.state is state]:
+            echo(f"{sentence.format(pluralize(len(keys), 'unmanaged key'))}: {', '.join(keys)}.")
+    if capped := sum(bool(record.limits) for record in records.values()):
+        echo(
+            f"The default limit stays on {pluralize(capped, 'key')}. OpenRouter's console can change it."
+        )
 
 
 def _print_item(text: str, names: Sequence[str]) -> None:

@@ -9,12 +9,19 @@ from math import inf
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
-from rotator.core.spending.key_rule import NO_RECORD, KeyRecord, KeyRule, RuleStep, plan_step
+from rotator.core.spending.key_rule import (
+    NO_RECORD,
+    KeyRecord,
+    KeyRule,
+    KeyState,
+    RuleStep,
+    plan_step,
+)
 from rotator.engine.context import Context
 from rotator.engine.key_rule.change import change_key
 from rotator.engine.key_rule.ownership import UnknownOwnersError, find_target_keys
 from rotator.engine.rate_limiter import WritePriority
-from rotator.engine.storage.key_records import read_record, read_records, update_record
+from rotator.engine.storage.key_records import HASH_DIGITS, read_record, read_records, update_record
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.errors import (
     AuditUnavailableError,
@@ -79,26 +86,38 @@ class RuleEnforcer:
         self._report = RuleReport(skipped=set(skipped))
         self._target_keys: set[str] = set()
         self._rescan_at = -inf
+        self._may_forget = False
 
     def run(
         self,
         keys: Mapping[str, IssuedKey],
         *,
-        is_complete: bool = False,
+        is_resync: bool = False,
         seconds: float = inf,
         start_task: Callable[[int], Callable[[], None]] = lambda _: lambda: None,
     ) -> RuleReport:
-        """Take the steps that are due, for about `seconds`. `is_complete` is as in a listing."""
+        """Take the steps that are due, for about `seconds`.
+
+        Args:
+            is_resync: whether `keys` should cover the account. A recorded key that is missing is
+                then looked up, because it is deleted or in a workspace that could not be listed.
+        """
         context = self._context
         report = self._report
         rule = self._get_rule()
         report.keys = select_candidates(rule, keys.values())
         try:
-            report.records = read_records(context, report.keys)
-            due = self._list_due(rule)
-            # If no recorded key is listed, the management key may be that of another account.
-            if is_complete and report.records.keys() & keys.keys():
-                due += report.records.keys() - keys.keys()
+            report.records = read_records(
+                context, HASH_DIGITS if rule and is_resync else report.keys
+            )
+            # Otherwise the management key may be another account's, in which every key is missing.
+            self._may_forget = bool(report.records.keys() & keys.keys())
+            due = self._list_due(rule) + [
+                key_hash
+                for key_hash, record in report.records.items()
+                if is_resync and key_hash not in keys
+                if self._may_forget or record.state is KeyState.DISABLED
+            ]
             report.pending = len(due)
             deadline = inf
             finish_key = start_task(len(due))
@@ -153,7 +172,8 @@ class RuleEnforcer:
             return False
         if (key := context.issuer.get(key_hash)) is None:
             report.keys.pop(key_hash, None)
-            self._replace_record(key_hash, NO_RECORD)
+            if self._may_forget:
+                self._replace_record(key_hash, NO_RECORD)
             return True
         report.keys[key_hash] = key
         while step := self._plan(report.keys[key_hash], report.records[key_hash]):

@@ -14,7 +14,7 @@ from rotator.config.toml_edit import append_element, remove_table, set_value
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.spending.key_rule import NO_RECORD, KeyRule, KeyState, RuleStep, preview_steps
-from rotator.engine.key_rule.enforcer import RuleEnforcer
+from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
 from rotator.engine.key_rule.ownership import find_target_keys
 from rotator.engine.storage.audit import audit_command
 from rotator.engine.storage.key_records import read_records
@@ -107,14 +107,27 @@ def change_rule(
         keys = fetch_keys_by_hash(runtime.issuer, lambda _: None)
         enforcer = RuleEnforcer(context, partial(read_current_rule, config), hold=timedelta())
         for _ in range(_MAX_PASSES):
-            report = enforcer.run(keys, start_task=partial(caller.start_task, "Keys"))
+            report = enforcer.run(
+                keys, is_resync=True, start_task=partial(caller.start_task, "Keys")
+            )
             if not report.pending or report.error or caller.should_stop():
                 break
             keys = report.keys
             context.clock.sleep(1.0)
     if rule == KeyRule() and not report.pending and not report.error:
         _write(config, remove_table(edited, (_TABLE,)), edited, caller)
-    return RuleResult(rule, report.steps, report.pending, report.error, last_run is not None)
+    steps = _list_completed_steps(preview, report)
+    return RuleResult(rule, steps, report.pending, report.error, last_run is not None)
+
+
+def _list_completed_steps(preview: RulePreview, report: RuleReport) -> list[RuleStep]:
+    """Return this command's steps, and those of the preview that a daemon took first."""
+    steps = {(step.key.hash, step.disabled): step for step in report.steps}
+    for step in preview.steps:
+        key = report.keys.get(step.key.hash, step.key)
+        if step.limit.matches_key(key) if step.limit else key.disabled is step.disabled:
+            steps.setdefault((key.hash, step.disabled), step)
+    return list(steps.values())
 
 
 def _edit_rule(text: str, request: RuleRequest, exceptions: list[str]) -> str:

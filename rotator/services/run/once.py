@@ -177,7 +177,7 @@ def _reconcile_and_notify(
     anomalies = []
     if run.account is not None:
         key_rule = RuleEnforcer(context, lambda: read_current_rule(config)).run(
-            run.account.keys, is_complete=run.account.is_complete, seconds=_KEY_RULE_SECONDS
+            run.account.keys, is_resync=True, seconds=_KEY_RULE_SECONDS
         )
         anomalies = poll_spend_anomalies(context, snapshots, run.account, unmanaged=unmanaged)
     liveness = write_liveness(

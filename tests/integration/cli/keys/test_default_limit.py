@@ -247,6 +247,15 @@ def test_an_adoption_cancels_the_enabling(stand: Stand) -> None:
     assert not stand.sandbox.account.works(key)
 
 
+def test_add_mentions_the_limit_that_the_target_inherits(embedded) -> None:
+    file = embedded.folder / "shop.env"
+    file.write_text(f"OPENROUTER_API_KEY={embedded.make_key()}\n")
+    set_rule(embedded, "--default", "50/month")
+    assert "inherits $50/month" in embedded.call("add", str(file), "--yes").stdout
+    set_rule(embedded, "--default", "none")
+    assert set(limits(embedded).values()) == {50}
+
+
 def test_a_restored_backup_enables_no_key_that_was_revoked_since(embedded) -> None:
     _, key = disable_at_limit(embedded)
     backup = str(embedded.folder / "backup")
@@ -263,6 +272,7 @@ def test_a_restored_backup_enables_no_key_that_was_revoked_since(embedded) -> No
     [
         ("keys limit --default none", None),
         ("keys limit --over-limit refuse", 50),
+        ("uninstall", 50),
     ],
 )
 def test_the_end_of_the_rule_enables_its_keys(stand: Stand, sent, command, limit) -> None:

@@ -15,7 +15,7 @@ from rotator.daemon.key_rule import collect_rule_alerts
 from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.rate_limiter import RateLimiter, WritePriority
-from rotator.engine.storage.key_records import may_enable_later
+from rotator.engine.storage.key_records import may_enable_later, read_records
 from rotator.errors import TransientError
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.tiers import FULL
@@ -43,6 +43,7 @@ class Account:
         self.owned = self.keys.change(owned.key.hash, credits=SpendCounters(60, 60, 60, 60))
         self.rule = RULE
         self.is_revoked = False
+        self.enabled_after_revocation = []
         self.begin_day(spent=60)
 
     @property
@@ -55,10 +56,10 @@ class Account:
         self.clock.advance(get_limit_period_end("daily", now) - now + timedelta(hours=1))
         self.keys.change(self.key, credits=SpendCounters(60, spent, 60, 60), limit_remaining=None)
 
-    def run(self, process: Process):
+    def run(self, process: Process, *, is_resync: bool = False):
         try:
             enforcer = RuleEnforcer(process.context, lambda: self.rule)
-            return enforcer.run(dict(self.keys.keys), is_complete=True)
+            return enforcer.run(dict(self.keys.keys), is_resync=is_resync)
         except ProcessDeath:
             return process.boot()
 
@@ -68,6 +69,7 @@ class Account:
         with suppress(TransientError):
             if may_enable_later(self.operator.context, key, has_rule=True):
                 keep_disabled(self.operator.context, self.key)
+            self.keys.on_enable = self.enabled_after_revocation.append
         self.is_revoked = True
 
     def converge(self, limit: float | None, *, disabled: bool) -> None:
@@ -123,9 +125,34 @@ def test_the_rule_survives_each_fault_at_each_call(sample, second_daemon, revoca
         account.interleave(number, second_daemon=second_daemon, revocation=revocation)
         try:
             account.live()
+            # A request that outlasts its claim cannot be stopped, only undone.
+            assert kind in (Kind.SLOW, Kind.VERY_LATE) or not account.enabled_after_revocation
         except AssertionError as error:
             error.add_note(f"{kind} at call {number}: {account.first.faults.hit}")
             raise
+
+
+@pytest.mark.slow
+def test_a_revocation_at_any_call_is_never_undone() -> None:
+    for number in range(1, count_calls() + 1):
+        account = Account()
+        account.interleave(number, second_daemon=False, revocation=True)
+        account.live()
+        assert not account.enabled_after_revocation, number
+
+
+def test_a_key_in_an_unlisted_workspace_is_enabled_and_a_deleted_key_is_forgotten() -> None:
+    account = Account()
+    context = account.first.context
+    account.converge(50, disabled=True)
+    account.begin_day(spent=0)
+    RuleEnforcer(context, lambda: RULE).run({}, is_resync=True)
+    assert account.state == (50, False)
+    other = account.keys.make(NewKeySpec("other")).key.hash
+    del account.keys.keys[account.key]
+    account.run(account.first)
+    account.run(account.first, is_resync=True)
+    assert read_records(context).keys() == {other}
 
 
 def test_a_key_that_cannot_be_enabled_is_reported() -> None:

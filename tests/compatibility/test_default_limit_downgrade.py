@@ -1,0 +1,16 @@
+"""The manual's way back to 0.8.0 from the rule for unmanaged keys."""
+
+from __future__ import annotations
+
+from tests.support.unmanaged import make_key
+
+
+def test_0_8_0_works_after_the_rule_has_ended(stand, released):
+    key = make_key(stand, "runaway")
+    stand.sandbox.account.spend(key, 60)
+    stand.call("keys", "limit", "--default", "50", "--over-limit", "disable", "--yes")
+    assert stand.issued()[key]["disabled"]
+    stand.call("keys", "limit", "--default", "none", "--yes")
+    for command in (("run", "--once"), ("audit", "verify")):
+        assert stand.run(*command, PYTHONPATH=str(released(8))).returncode == 0
+    assert (stand.issued()[key]["disabled"], stand.issued()[key]["limit"]) == (False, None)
