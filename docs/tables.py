@@ -86,21 +86,24 @@ def setting_rows() -> Iterator[Row]:
     """Yield the header and a row for each setting, with its default and its docstring.
 
     A setting with no docstring, or with the same docstring as an earlier setting, refers to the
-    first setting that has the same name.
+    nearest described setting before it that has the same name.
     """
     yield "key", "default", "meaning"
     defaults: dict[str, list[str]] = {}
     texts: dict[str, str] = {}
-    first_key_by_name: dict[str, str] = {}
+    described_key_by_name: dict[str, str] = {}
     for key, table, name in iter_settings():
         defaults.setdefault(key, []).append(format_default(table.model_fields[name]))
         if key in texts:
             continue  # An earlier Vault auth method has the same setting.
         text = attribute_docstrings(table).get(name)
-        assert text or name in first_key_by_name, f"{table.__name__}.{name} needs a docstring"
+        assert text or name in described_key_by_name, f"{table.__name__}.{name} needs a docstring"
         is_duplicate = text in texts.values()
-        texts[key] = text if text and not is_duplicate else f"As for `{first_key_by_name[name]}`."
-        first_key_by_name.setdefault(name, key)
+        texts[key] = (
+            text if text and not is_duplicate else f"As for `{described_key_by_name[name]}`."
+        )
+        if text and not is_duplicate:
+            described_key_by_name[name] = key
     for key, text in texts.items():
         if key.startswith("group.key."):
             if key == "group.key.limit":
