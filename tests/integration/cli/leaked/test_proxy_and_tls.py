@@ -101,3 +101,13 @@ def test_a_leaked_key_is_stopped_once_the_proxy_password_is_correct(
             result = stop(stand, leaked_key)
             assert ("the proxy returned HTTP 407" in result.stderr) is not stopped, result.stderr
             assert works(stand, leaked_key) is not stopped
+
+
+@pytest.mark.emergency_timeout
+def test_a_leaked_key_is_stopped_without_waiting_long_for_an_unresponsive_vault(stand, leaked_key):
+    port = urlsplit(stand.sandbox.vault_url).port
+    stand.write(vault=f"http://127.0.0.2:{port}", timeout="30s")
+    with silent("127.0.0.2", port):
+        result = stop(stand, leaked_key)
+    assert "within 2 s" in result.stderr
+    assert not works(stand, leaked_key)
