@@ -306,23 +306,34 @@ def _check_change(runtime: Runtime, key: IssuedKey, mode: Mode, caller: Caller) 
         if runtime.ledgers.read(INSTALLATION_DOCUMENT).version:
             raise
         _ensure_leftover(runtime.config, key, caller)
+        if mode is Mode.KEYS_ENABLE:
+            caller.warn("rotator has no state here, so it cannot tell whether this key has leaked")
         return runtime.context(asks=False)
     _ensure_unused(find_owners(*runtime.load_targets(context)), key, mode)
     return context
 
 
 def _ensure_leftover(config: Config, key: IssuedKey, caller: Caller) -> None:
-    """Refuse a key that may be in use after an uninstall, when only the secrets tell who has it."""
+    """Refuse a key that may be in use after an uninstall, judging by the secrets and the files."""
     # Read-only, because loading the customers would otherwise write new state.
     with open_runtime(config, Mode.READ_ACCOUNT, caller) as runtime:
-        owners = find_owners(*runtime.load_targets(runtime.context()))
+        context, targets = runtime.load_targets(runtime.context())
+        owners = find_owners(context, targets)
         keys = fetch_keys_by_hash(runtime.issuer, caller.warn)
+        paths = (path for target in targets for path in (*target.files, *target.imported_from))
+        files = [path for path in paths if key.hash in context.files.inspect(path).digests]
+        # A lost database takes the customer lists with it, although the customers keep their keys.
+        lost = [entry.path for entry in runtime.customers.customer_lists() if not entry.version]
     # The installation that created the keys in this configuration's secrets was this one.
     markers = (parse_marker(keys[known].name) for known in owners.known if known in keys)
     own_ids = {marker.installation for marker in markers if marker is not None}
     marker = parse_marker(key.name)
     if (owner := owners.known.get(key.hash)) is not None:
         cause = f"{owner.target} still has"
+    elif files:
+        cause = f"{files[0]} still has"
+    elif lost:
+        cause = f"the customer list {lost[0]} is missing, and a customer may have"
     elif owners.unreadable_targets:
         cause = f"{format_names(owners.unreadable_targets)} could not be read, and may have"
     elif marker is not None and marker.installation not in own_ids:

@@ -470,3 +470,31 @@ def test_a_mistaken_directory_name_gets_the_command_for_its_file(user):
     worker = user.write("billing/worker/.env", user.env.read_text())
     user.add(user.env, worker)
     assert f"run `rotator remove {worker}`" in user.run("remove", "worker", "--yes", code=2)
+
+
+def test_after_an_uninstall_an_old_key_is_not_disabled_while_a_file_has_it(user):
+    user.add(user.env)
+    outdated = user.env.read_text()
+    rotate(user, "billing")
+    user.run("uninstall", "--yes")
+    current = user.env.read_text()
+    disable = ("keys", "disable", user.hash(user.key), "--yes")
+    user.env.write_text(outdated)
+    assert str(user.env) in user.run(*disable, code=3)
+    user.env.write_text(current)
+    user.run(*disable)
+    assert user.hash(user.key) not in working(user)
+    assert "leaked" in user.run("keys", "enable", user.hash(user.key))
+
+
+def test_a_customer_s_key_is_not_taken_for_a_leftover_if_the_database_is_lost(user):
+    user.add(user.env)
+    rotate(user, "billing")
+    user.config.write_text(user.config.read_text() + GROUP)
+    before = working(user)
+    user.run("customer", "add", "acme")
+    (key,) = working(user) - before
+    for file in user.store.glob("rotator.db*"):
+        file.unlink()
+    user.run("keys", "disable", key, "--yes", code=3)
+    assert key in working(user)
