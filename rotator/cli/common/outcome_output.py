@@ -77,6 +77,8 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
                 is_cut_off |= bool(outcome.keys)
         if with_details and outcome.detail:
             print_detail(outcome)
+        if outcome.keys and delivery is not None and delivery.has_failed:
+            warn(f"{outcome.name} may still use a revoked key, so its requests may be rejected.")
     if without_hooks:
         # Applications usually poll Vault, and scripts expect a silent standard error.
         report = warn if is_in_file else print_terminal_hint

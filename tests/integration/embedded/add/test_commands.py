@@ -79,3 +79,11 @@ def test_a_store_file_that_is_too_large_is_named_with_the_documented_limit(user,
     file = user.store / "secret/billing.env"
     file.write_text(f"{file.read_text()}BIG={'x' * kibibytes * 1024}\n")
     assert "billing.env exceeds the limit of 1,020 KiB" in user.run("rotate", "billing", code=1)
+
+
+def test_a_failed_restart_after_a_revocation_says_that_requests_fail(user, monkeypatch):
+    monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", user.key.encode)
+    user.add(user.env, "--restart", "false")
+    assert "requests" in user.run("leaked", "--yes", code=3).partition("Revoked")[2]
+    assert "requests" in user.run("rotate", "billing", "--compromised", code=3)
+    assert "requests" not in user.run("rotate", "billing", code=3)
