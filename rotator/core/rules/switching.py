@@ -30,7 +30,8 @@ LIKELY_CAUSES = (
 def explain_late_use(snapshot: Snapshot) -> str:
     """Return why an old key is still used: the known cause and its fix, or else the likely ones."""
     target = snapshot.target
-    if target.files and not snapshot.select_hooks(HookEvent.PUBLISHED):
+    lacks_restart = target.files and not snapshot.select_hooks(HookEvent.PUBLISHED)
+    if lacks_restart and not has_new_key_spent(snapshot):
         return f"Restart {target.name}, because it has no restart command."
     return LIKELY_CAUSES
 

@@ -155,3 +155,5 @@ def test_a_missing_restart_command_is_named_instead_of_the_likely_causes(app):
     output = app.run("status", code=3)
     assert "no restart command" in output
     assert "container" not in output
+    app.use(app.stand.value())
+    assert "someone else" in app.run("status", NAME, code=3), "the application has restarted"
