@@ -83,7 +83,7 @@ def test_a_failed_verification_changes_nothing(embedded, machine, scheduler) -> 
     config = embedded.path.read_text()
     output = call(embedded, *INSTALL, code=1, STAND_MANAGEMENT_KEY="mistyped")
     assert "in a scheduled run: management key: " in output
-    assert "Verified" not in output
+    assert "verified" not in output
     assert (machine.entries(), machine.loaded_agents) == ({}, {})
     assert embedded.path.read_text() == config
     assert not list(machine.home.rglob("management-key*"))

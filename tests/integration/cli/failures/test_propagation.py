@@ -52,7 +52,7 @@ def test_leaked_stops_all_keys_and_then_waits_once(stand, leaked, given):
     assert (
         before_the_wait.count("may accept it for up to") == after.count("OpenRouter rejects") == 3
     )
-    assert "rejects the key" not in before_the_wait
+    assert "OpenRouter rejects" not in before_the_wait
     assert audited(stand) == dict.fromkeys(hashes, 30)
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
     assert stand.call("history", "billing-api").exit_code == 0
