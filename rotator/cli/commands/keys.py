@@ -544,11 +544,19 @@ def set_limit(
         # A script has no terminal, and needs no --yes: the output names the previous limit.
         return not os.isatty(0) or is_confirmed(" ".join(sentences), yes=yes)
 
-    before = change_key_limit(session.load_config(), request, terminal_caller(), confirm)
+    config = session.load_config()
+    before = change_key_limit(config, request, terminal_caller(), confirm)
     limit = request.resolve_limit(before)
     echo(f"{_format_key(before)}: changed the limit {_format_limit_change(before, limit)}")
     for effect in _describe_limit_effects(before, limit):
         warn(effect)
+    has_room = limit.amount is None or (count_against_limit(limit, before) or 0.0) < limit.amount
+    if before.disabled and has_room and config.key_rule is not None:
+        # `keys enable` would be unsafe advice, because it also enables a key that was revoked.
+        echo(
+            "The key is still disabled. If its limit was the only reason, the next run enables it. "
+            "To do that now, run `rotator run --once`."
+        )
 
 
 def _change_rule(

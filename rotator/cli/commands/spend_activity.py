@@ -160,7 +160,10 @@ def _print_report(report: ActivityReport, by: str, subject: str) -> None:
     if report.rows:
         at_least = "at least " if report.incomplete_days else ""
         byok = f", and {format_money(total.byok)} through BYOK" if total.byok else ""
-        echo(f"{period}: {subject} spent {at_least}{format_money(total.credits)}{byok}.")
+        echo(
+            f"{period}: {subject} spent {at_least}{format_money(total.credits)}{byok}. "
+            "For today's spending, run `rotator spend`."
+        )
     elif report.gap_days:
         echo(f"{period}: the spending of {subject} is unknown.")
     else:

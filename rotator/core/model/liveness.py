@@ -39,7 +39,7 @@ class RunDescription:
 
 NO_RUN = RunDescription(
     "",
-    "rotator has never run on a schedule, so old keys keep working",
+    "rotator has never run on a schedule, so it neither disables old keys nor monitors spending",
     "run `rotator service install`, or start the daemon",
 )
 NOT_STARTED = RunDescription(

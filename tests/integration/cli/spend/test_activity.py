@@ -241,6 +241,11 @@ def test_an_unmanaged_key_is_found_by_its_name_or_hash(stand, name):
     assert report_days(stand, name) == report_days(stand, key[:12]) == (charged, [])
 
 
+def test_a_report_says_where_to_find_the_spending_of_today(stand):
+    spend_for_days(stand, key_hash(stand.make_key("notebook")), 1)
+    assert "`rotator spend`" in stand.call("spend", "notebook", "--by", "model").stdout
+
+
 def test_the_name_of_a_target_wins_and_a_shared_name_needs_a_hash(stand):
     keys = [key_hash(stand.make_key(name)) for name in ("billing-api", "twin", "twin")]
     spend_for_days(stand, keys[0], 1)

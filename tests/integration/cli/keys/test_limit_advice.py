@@ -1,0 +1,47 @@
+"""What ``keys limit`` and ``status`` say when a limit does not do what the user may expect."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.stand import Stand
+from tests.support.unmanaged import make_key
+
+pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
+
+
+def set_limit(stand: Stand, *words: str) -> str:
+    result = stand.call("keys", "limit", *words, "--yes")
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_a_higher_limit_says_how_a_disabled_key_works_again(stand: Stand, is_revoked) -> None:
+    stand.write(())
+    key = make_key(stand, "runaway")
+    stand.sandbox.account.spend(key, 60)
+    set_limit(stand, "--default", "50/day", "--over-limit", "disable")
+    if is_revoked:
+        assert stand.call("keys", "disable", key, "--yes").exit_code == 0
+    assert "run --once" not in set_limit(stand, key, "55/day")
+    output = set_limit(stand, key, "100/day")
+    assert "disabled" in output
+    assert "rotator run --once" in output
+    stand.call("run", "--once")
+    assert stand.issued()[key]["disabled"] is is_revoked
+    assert ("disabled" in set_limit(stand, key, "200/day")) is is_revoked
+
+
+def test_a_default_without_a_period_shows_how_to_give_one(stand: Stand) -> None:
+    assert "/month" in set_limit(stand, "--default", "50")
+    assert "/month" not in set_limit(stand, "--default", "50/day")
+
+
+def test_status_says_that_limits_need_a_schedule(stand: Stand) -> None:
+    stand.write(())
+    make_key(stand, "colleague")
+    set_limit(stand, "--default", "50/day")
+    lines = stand.call("status").stdout.splitlines()
+    (advice,) = (line for line in lines if "service install" in line)
+    assert "spending" in advice
