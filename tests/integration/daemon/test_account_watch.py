@@ -17,12 +17,13 @@ from tests.unit.web.samples import Sample
 
 
 @pytest.mark.slow
-def test_after_a_429_listings_take_half_as_many_calls() -> None:
+def test_after_a_429_listings_take_half_as_many_calls(stand) -> None:
     harness = EngineHarness()
     for number in range(700):  # Listing them takes eight calls.
         harness.account.make(NewKeySpec(f"made by hand {number}"))
     state = Sample().state(harness.clock)
     state.context = harness.context
+    state.config = stand.config()
     reconciler = SimpleNamespace(queue=lambda *_: None)
     watch = AccountWatcher(state, cast("Reconciler", reconciler), lambda: harness.context.identity)
 
