@@ -39,7 +39,6 @@ from rotator.errors import (
     TransientError,
     UnauthorizedError,
 )
-from rotator.wiring.removed_limits import read_current_rule
 
 _log = logging.getLogger(__name__)
 
@@ -229,7 +228,7 @@ class AccountWatcher:
             listing,
             unmanaged=settings.warn_unmanaged_keys,
             notify_at=settings.notify_at,
-            rule=read_current_rule(state.config),
+            rule=self.key_rule_job.read_rule(),
         )
 
     def _run_resync(self) -> None:

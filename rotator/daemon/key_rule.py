@@ -20,7 +20,7 @@ from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.storage.alert_record import read_alert_record
 from rotator.errors import ServiceError
-from rotator.wiring.removed_limits import read_current_rule
+from rotator.wiring.removed_limits import RuleReader
 
 _log = logging.getLogger(__name__)
 
@@ -40,6 +40,7 @@ class KeyRuleJob(BackgroundJob):
 
     def __init__(self, state: DaemonState) -> None:
         super().__init__("unmanaged keys", self._apply, state.watchdog)
+        self.read_rule = RuleReader(state.config).read
         self._state = state
         self._listings: deque[tuple[AccountListing, bool]] = deque()
         self._report = RuleReport()
@@ -69,9 +70,7 @@ class KeyRuleJob(BackgroundJob):
                 previous.skipped.clear()
         if (context := state.context) is None or not state.may_act():
             return
-        enforcer = RuleEnforcer(
-            context, lambda: read_current_rule(state.config), skipped=previous.skipped
-        )
+        enforcer = RuleEnforcer(context, self.read_rule, skipped=previous.skipped)
         # Half of each minute's writes stay free, so that sign-ups can still skip the spacing.
         seconds = state.config.daemon.watch.total_seconds() / 2
         self._report = report = enforcer.run(keys, is_resync=has_resync, seconds=seconds)

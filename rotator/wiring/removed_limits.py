@@ -8,6 +8,7 @@ The same applies to the default limit of unmanaged keys after its rule has ended
 from __future__ import annotations
 
 import hashlib
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
@@ -41,14 +42,20 @@ def _list_unlimited_targets(content: bytes, source: Path) -> frozenset[str]:
     return frozenset(target.name for target in targets if target.key.limit is None)
 
 
-def read_current_rule(loaded: Config) -> KeyRule | None:
-    """Return the rule for unmanaged keys that the file has now, or else the loaded rule."""
-    try:
-        content = read_regular_file(loaded.source, MAX_CONFIG_BYTES)
-    except OSError:
-        return loaded.key_rule
-    is_edited = hashlib.sha256(content).hexdigest() != loaded.sha256
-    return ((_parse_if_valid(content, loaded.source) if is_edited else None) or loaded).key_rule
+class RuleReader:
+    """Follows the rule for unmanaged keys in a configuration file."""
+
+    def __init__(self, loaded: Config) -> None:
+        self._latest = loaded
+
+    def read(self) -> KeyRule | None:
+        """Return the file's rule, or the last valid one, so that a typo restores no older rule."""
+        config = self._latest
+        with suppress(OSError):
+            content = read_regular_file(config.source, MAX_CONFIG_BYTES)
+            if hashlib.sha256(content).hexdigest() != config.sha256:
+                config = self._latest = _parse_if_valid(content, config.source) or config
+        return config.key_rule
 
 
 @lru_cache(maxsize=1)

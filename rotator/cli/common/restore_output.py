@@ -88,6 +88,11 @@ def _describe_changes(config: Config, result: RestoreResult) -> Iterator[str]:
             f"Marked {pluralize(report.disabled_keys, 'disabled key')} as possibly leaked, so "
             "that rotator does not enable such a key again."
         )
+    if config.key_rule is not None and config.key_rule.disables:
+        yield (
+            "Unmanaged keys that were disabled at their limits now stay disabled. Look for them "
+            "with `rotator keys --all`, and run `rotator keys enable HASH` unless a key was revoked."
+        )
     if report.stopped:
         yield f"Still suspended or ended, without a working key: {', '.join(report.stopped)}."
     if report.lost_files:

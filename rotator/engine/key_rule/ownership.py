@@ -53,14 +53,20 @@ def _read_ledger_keys(context: Context, name: str) -> set[str]:
     hashes = {key.hash for key in ledger.list_tracked_keys()}
     if context.fleet.index.find_target(name) is not None:
         return hashes
+    # `rotator remove` has handed these keys back to the operator.
+    kept = read_optional_record(context, build_unconfigured_target(name, ledger)).kept
     try:
         hashes |= _read_secret_keys(context, ledger.secret)
     except RejectedError as error:
-        if ledger.served is not None:  # A removed target serves no key, and no policy covers it.
-            advice = f"let rotator's Vault policy read the secret of {name}"
+        # No policy covers the secret of a removed target, whose key is kept or revoked.
+        served = ledger.served
+        issued = context.issuer.get(served.hash) if served and served.hash not in kept else None
+        if issued is not None and (not issued.disabled or ledger.paused is not None):
+            advice = (
+                f"let rotator's Vault policy read the secret of {name}, or run "
+                f"`rotator remove {name}` if no configuration has that target"
+            )
             raise UnknownOwnersError(f"{error.summary}: {advice}") from None
-    # `rotator remove` has handed these keys back to the operator.
-    kept = read_optional_record(context, build_unconfigured_target(name, ledger)).kept
     return hashes - {
         key.hash for key in ledger.retiring if key.hash in kept and not key.compromised
     }

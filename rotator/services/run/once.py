@@ -37,7 +37,7 @@ from rotator.wiring import Runtime
 from rotator.wiring.alert_records import identify_configuration, locate_alert_file
 from rotator.wiring.mode import Mode
 from rotator.wiring.ping import ping_if_configured
-from rotator.wiring.removed_limits import read_current_rule
+from rotator.wiring.removed_limits import RuleReader
 
 _KEY_RULE_SECONDS = 300.0
 """How long a run changes unmanaged keys, so that thousands of them do not hold up the next run."""
@@ -176,7 +176,7 @@ def _reconcile_and_notify(
     key_rule = RuleReport()
     anomalies = []
     if run.account is not None:
-        key_rule = RuleEnforcer(context, lambda: read_current_rule(config)).run(
+        key_rule = RuleEnforcer(context, RuleReader(config).read).run(
             run.account.keys, is_resync=True, seconds=_KEY_RULE_SECONDS
         )
         anomalies = poll_spend_anomalies(context, snapshots, run.account, unmanaged=unmanaged)

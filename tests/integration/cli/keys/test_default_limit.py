@@ -262,7 +262,8 @@ def test_a_restored_backup_enables_no_key_that_was_revoked_since(embedded) -> No
     assert embedded.call("store", "backup", backup).exit_code == 0
     embedded.call("keys", "disable", key)
     embedded.times.shift += timedelta(days=1)
-    assert embedded.call("store", "restore", backup, "--yes").exit_code == 0
+    result = embedded.call("store", "restore", backup, "--yes")
+    assert (result.exit_code, "keys enable" in result.stdout) == (0, True)
     assert is_disabled(embedded, key)
     assert f"keys enable {key[:12]}" in embedded.call("status").stdout
 
@@ -320,3 +321,34 @@ def test_a_running_daemon_follows_the_rule_without_a_reload(stand: Stand, monkey
         assert any("“runaway” is disabled until" in text for text in texts)
         stand.times.shift += timedelta(days=1)
         eventually(lambda: not is_disabled(stand, key), "the key is enabled")
+
+
+def test_a_typo_in_the_file_does_not_bring_back_the_daemons_first_rule(
+    stand: Stand, monkeypatch
+) -> None:
+    monkeypatch.setattr("rotator.daemon.account_watch.MAX_LISTING_REQUESTS_PER_MINUTE", 6000)
+    stand.write((), daemon='watch = "100ms"', more="[unmanaged_keys]\nlimit = 5\n")
+
+    def wait_for_limit(name: str) -> float:
+        make_key(stand, name)
+        eventually(lambda: limits(stand)[name], "the key is capped")
+        return limits(stand)[name]
+
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        set_rule(stand, "--default", "500")
+        assert wait_for_limit("before") == 500
+        with stand.path.open("a") as file:
+            file.write("[typo")
+        assert wait_for_limit("after") == 500
+
+
+@pytest.mark.parametrize("options", [(), ("--revoke",)])
+def test_the_rule_needs_no_access_to_a_removed_targets_secret(stand: Stand, options) -> None:
+    stand.write(("billing-api", "gone"))
+    run(stand)
+    assert stand.call("remove", "gone", *options, "--yes").exit_code == 0
+    set_rule(stand, "--default", "5")
+    make_key(stand, "free")
+    result = stand.call("run", "--once", STAND_VAULT_TOKEN=stand.least_token(sees_others=True))
+    assert (result.exit_code, limits(stand)["free"]) == (0, 5), result.output
