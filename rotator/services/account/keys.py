@@ -283,8 +283,13 @@ def change_key_limit(
         context = _begin_change(runtime, entry.key, Mode.KEYS_LIMIT, caller)
         limit = request.resolve_limit(entry.key)
         set_unmanaged_key_limit(context, entry.key, limit, by=current_operator())
-        if rule.limit is not None:  # The limit is the operator's, even if it equals the default.
-            update_record(context, entry.key.hash, lambda old, _: replace(old, limits=()))
+        if rule != KeyRule():  # The limit is the operator's, even if it equals the default.
+            record = update_record(context, entry.key.hash, lambda old, _: replace(old, limits=()))
+            key = replace(
+                entry.key, limit=limit.amount, limit_reset=limit.reset, limit_remaining=None
+            )
+            if why := explain_disabled(key, record, context.clock.now()):
+                caller.warn(f"the key {why}")
     return entry.key
 
 

@@ -352,3 +352,9 @@ def test_the_rule_needs_no_access_to_a_removed_targets_secret(stand: Stand, opti
     make_key(stand, "free")
     result = stand.call("run", "--once", STAND_VAULT_TOKEN=stand.least_token(sees_others=True))
     assert (result.exit_code, limits(stand)["free"]) == (0, 5), result.output
+
+
+def test_a_higher_limit_says_that_the_key_is_still_disabled(stand: Stand, sent) -> None:
+    _, key = disable_at_limit(stand)
+    result = stand.call("keys", "limit", "runaway", "200", "--yes")
+    assert (is_disabled(stand, key), "next run" in result.output) == (True, True)
