@@ -279,13 +279,15 @@ def test_a_replica_that_missed_a_change_applies_its_reversal(start):
         assert first.keys("disabled") == [False]
 
 
-def test_an_old_key_that_was_deleted_does_not_delay_an_upgrade(stand, backend):
-    backend.change("acme", plan="free")
-    (old_key,) = backend.keys("hash")
-    assert stand.call("rotate", "acme").exit_code == 0
-    stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", old_key)
-    status = backend.change("acme", plan="pro")
-    assert (status["problem"], status["limit"], backend.keys("limit")[-1]) == (None, 50, 50)
+def test_an_old_key_that_was_deleted_does_not_delay_an_upgrade(stand, start):
+    # A lifetime limit would not be raised, because the deleted key's spending is unknown.
+    with start('key = { limit = 2, limit_reset = "monthly" }') as backend:
+        backend.change("acme", plan="free")
+        (old_key,) = backend.keys("hash")
+        assert stand.call("rotate", "acme").exit_code == 0
+        stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", old_key)
+        status = backend.change("acme", plan="pro")
+        assert (status["problem"], status["limit"], backend.keys("limit")[-1]) == (None, 50, 50)
 
 
 def test_a_customer_moves_to_a_sibling_group_with_one_request_for_each_write(start):
