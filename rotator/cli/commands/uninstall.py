@@ -232,7 +232,7 @@ def _print_result(config: Config) -> None:
 
 def _print_leftovers(config: Config) -> None:
     """List the credentials and services that only the operator can remove."""
-    items = [f"the management key ({config.openrouter.management_key}), also at OpenRouter"]
+    items = [f"the management key ({config.openrouter.management_key}), here and at OpenRouter"]
     databases = (store / "rotator.db" for store in config.backend.directories)
     lists = " and the customer lists" if config.groups else ""
     items += [f"{path}*, which contains API keys{lists}" for path in databases if path.exists()]
