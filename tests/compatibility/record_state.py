@@ -28,6 +28,7 @@ from tests.compatibility.stored_state import (
 from tests.support.embedded import EmbeddedStand
 from tests.support.paths import ROOT
 from tests.support.stand import ShiftedClock, Stand, eventually
+from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
 STATE = "rotator/"
 
@@ -45,6 +46,10 @@ def hide_temporary_path(text: str, stand: Stand) -> str:
 
 def bring_to_stages(stand: Stand) -> None:
     """Leave the sandbox's Vault with a document of each kind."""
+    stand.sandbox.account.spend(make_key(stand, "runaway"), 60)
+    stand.write([])
+    monitor_unmanaged_keys(stand)
+    Program(stand).do("run --once")
     program, scenario = Program(stand), UpgradeScenario(stand, 'watch = "1s"', customers=True)
     daemon = scenario.begin(program)
     with scenario.applications() as applications:
@@ -55,6 +60,7 @@ def bring_to_stages(stand: Stand) -> None:
     for command in CUSTOMER_COMMANDS:
         program.do(command)
     program.do("rotate in-grace --compromised")
+    program.do("keys limit --default 5/month --over-limit disable --yes")
 
 
 def save(stand: Stand, folder: Path) -> None:

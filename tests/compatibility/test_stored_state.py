@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,6 +23,7 @@ from rotator.core.model.liveness import LastRun
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
 from rotator.core.target import KeySettings
+from rotator.engine.storage import credit_readings, key_records, spend_histories
 from rotator.engine.storage.ledger_changes import _decode_index
 from tests.compatibility.stored_state import (
     FIXTURES,
@@ -100,6 +102,16 @@ def round_trip(file: str, document: Any) -> Any:
             return {"targets": {name: time.isoformat() for name, time in index.items()}}
         case ["spend", name] if name.startswith("key-ages-"):
             return encode_age_records(decode_age_records(document))
+        case ["spend", "credit"]:
+            return credit_readings._encode(credit_readings._decode(document))
+        case ["spend", "days"]:
+            return spend_histories._encode(spend_histories._decode(document))
+        case ["spend", name] if name.startswith("unmanaged-"):
+            never_restored = SimpleNamespace(identity=SimpleNamespace(adopted_until=None))
+            return {
+                key: key_records._encode(key_records._decode(never_restored, entry))
+                for key, entry in document.items()
+            }
         case ["spend", _]:
             return PeriodUsage.from_json(document).to_json()
     return document
