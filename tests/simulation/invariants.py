@@ -23,6 +23,8 @@ exempts exactly these consequences, and nothing else:
   timeout a check-and-set that was prepared earlier may succeed.
 * The operator recreated the secret after a process had read it for a write. The version number may
   match again.
+* A new key's lifetime limit is too high by what an earlier key spent between its last poll and its
+  deletion by the operator. OpenRouter does not report a deleted key's spending.
 * A new key's limit is too high, because applications spent more after the lookup that determined
   it, or because a key was pasted too late for the ledger to record it before the create was sent.
   That create may take effect much later, but its key is never published over the pasted key.
@@ -143,6 +145,7 @@ class SimulationChecker(InvariantChecker):
         saw_wrong_account: the processes whose last key listing was that of another account.
         in_operator_action: whether the current change is made out of band by an operator.
         enabled_at: when an operator last enabled each key, by hash.
+        usage_at_manual_delete: what each key had spent when an operator deleted it.
         invalidated_at: when each key was last disabled or deleted by an operator, or disabled as
             leaked.
         verified_at: when a process last verified each key successfully, by hash.
@@ -185,6 +188,7 @@ class SimulationChecker(InvariantChecker):
         self.put_by_operator: set[str] = set()
         self.enabled_at: dict[str, datetime] = {}
         self.invalidated_at: dict[str, datetime] = {}
+        self.usage_at_manual_delete: dict[str, float] = {}
         self.verified_at: dict[str, datetime] = {}
         self.spent: defaultdict[str, list[tuple[datetime, float | None]]] = defaultdict(list)
         self.retire_requests: Counter[str] = Counter()
@@ -452,10 +456,10 @@ class SimulationChecker(InvariantChecker):
             return
         known = served is not None and self.put_at.get(served.hash, sent.at) <= sent.at
         if served is not None and known and ledger.served.hash == sent.recorded == served.hash:
-            self._check_limit(sent, new, served)
+            self._check_limit(sent, new, served, ledger)
         self._check_due(sent.target, ledger, sent)
 
-    def _check_limit(self, sent: Sent, new: NewKeySpec, old: IssuedKey) -> None:
+    def _check_limit(self, sent: Sent, new: NewKeySpec, old: IssuedKey, ledger: Ledger) -> None:
         """Check that a rotation does not raise the amount that can still be spent."""
         assert sent.target is not None
         settings = sent.target.key
@@ -475,6 +479,10 @@ class SimulationChecker(InvariantChecker):
             # The old key's limit was set for another purpose. The target's limit applies instead,
             # minus what the old key has spent.
             max_limit += max(settings.limit - old.limit, 0.0)
+        for key in ledger.deleted if settings.limit is not None else ():
+            if key.spending is not None and key.hash in self.usage_at_manual_delete:
+                polled = key.spending.credits.total or 0.0
+                max_limit += self.usage_at_manual_delete[key.hash] - polled
         max_limit = max(
             max_limit, 0.0
         )  # a key can exceed its limit, because the last request completes

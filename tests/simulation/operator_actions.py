@@ -365,10 +365,15 @@ def _enable_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     return True
 
 
+def _delete_key(sim: Simulation, key_hash: str) -> None:
+    sim.checker.usage_at_manual_delete[key_hash] = sim.account.keys[key_hash].usage or 0.0
+    sim.account.remove(key_hash)
+
+
 def _delete_served(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     key_hash = _served_key(sim, target)
     if key_hash is not None:
-        sim.account.remove(key_hash)
+        _delete_key(sim, key_hash)
     return key_hash is not None
 
 
@@ -376,7 +381,7 @@ def _delete_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     key_hash = _random_old_key(sim, target, rng)
     if key_hash is not None:
         sim.checker.invalidated_at[key_hash] = sim.scheduler.now()
-        sim.account.remove(key_hash)
+        _delete_key(sim, key_hash)
     return key_hash is not None
 
 
