@@ -294,6 +294,7 @@ def _is_background_request(
         ("GET", "/api/v1/observability/destinations"),
         ("GET", "/api/v1/workspaces"),
         ("GET", "/api/v1/credits"),
+        ("GET", "/api/v1/activity"),  # starts the forecast of the credits
     }
 
 
