@@ -48,6 +48,12 @@ def test_a_table_fits_80_columns_and_lists_the_most_severe_states_first(stand: S
         assert len([line for line in everything if line.startswith("ok ")]) == 60
 
 
+def timeless_words(lines):
+    """Return the words with placeholders for dates and times, which can change between commands."""
+    text = re.sub(r"\d{4}-\d\d-\d\d", "DATE", " ".join(lines))
+    return set(re.sub(r"\d\d:\d\d", "TIME", text).split())
+
+
 def test_wide_tables_fit_80_columns_and_keep_every_word_of_the_piped_table(stand: Stand) -> None:
     stand.write(more=GROUP + PLANS)
     stand.call("customer", "add", "acme-industries", "--plan", "pro")
@@ -57,9 +63,9 @@ def test_wide_tables_fit_80_columns_and_keep_every_word_of_the_piped_table(stand
         piped = stand.call(*words).stdout.partition("\n\n")[0].splitlines()
         lines = on_a_terminal(stand, *words)
         assert max(map(len, piped)) > 80 > max(map(len, lines[: lines.index("")])), words
-        expected = {word for row in piped[1:] for word in row.split()} - {"-"}
+        expected = timeless_words(piped[1:]) - {"-"}
         ages = {word for word in expected if re.fullmatch(r"\d+[smhd]", word)}
-        assert expected - ages <= set(" ".join(lines).split()), words
+        assert expected - ages <= timeless_words(lines), words
 
 
 def test_a_table_that_is_too_wide_for_columns_is_printed_as_paragraphs() -> None:
