@@ -37,6 +37,22 @@ WAIT_SECONDS = 300.0
 
 NO_FAILURES = re.compile(r"applications, 0 failed\s+0 orphaned keys, audit trail intact")
 
+WITHOUT_ROTATIONS = """
+from rotator.cli import main
+from rotator.sandbox.demo import run
+
+write_config = run.write_config
+
+def write_config_without_rotations(*arguments):
+    config = write_config(*arguments)
+    run.postpone_rotations(config)
+    return config
+
+run.write_config = write_config_without_rotations
+main()
+"""
+"""A program whose demo keeps its first keys, so that a test cannot lose a race with a rotation."""
+
 
 def environment(tmp_path: Path) -> dict[str, str]:
     """Return the environment for a demo, with its own temporary directory."""
@@ -46,9 +62,10 @@ def environment(tmp_path: Path) -> dict[str, str]:
     return {**kept, "TMPDIR": str(folder), "TERM": "xterm-256color", "PYTHONUTF8": "1"}
 
 
-def start_demo(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
+def start_demo(tmp_path: Path, *arguments: str, rotates: bool = True) -> subprocess.Popen[str]:
+    program = ("-m", "sandbox") if rotates else ("-c", WITHOUT_ROTATIONS)
     return subprocess.Popen(
-        [sys.executable, "-m", "sandbox", "demo", *arguments],
+        [sys.executable, *program, "demo", *arguments],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         env=environment(tmp_path),
@@ -163,7 +180,7 @@ def test_the_demo_fails_and_says_why_when_a_served_key_is_disabled_manually(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     folder = tmp_path / "kept"
-    process = start_demo(tmp_path, "--seconds", "6", "--keep", str(folder))
+    process = start_demo(tmp_path, "--seconds", "6", "--keep", str(folder), rotates=False)
     processes.append(process)
     wait_for(folder / "audit.jsonl", '"target":"evals"')
     config = tomllib.loads((folder / "config.toml").read_text())
@@ -190,7 +207,7 @@ def test_control_c_stops_the_daemon_gracefully_and_still_prints_the_summary(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     folder = tmp_path / "kept"
-    process = start_demo(tmp_path, "--keep", str(folder))
+    process = start_demo(tmp_path, "--keep", str(folder), rotates=False)
     processes.append(process)
     wait_for(folder / "audit.jsonl", '"target":"evals"')
     process.send_signal(signal.SIGINT)
