@@ -22,6 +22,7 @@ COMMITS = {
     6: "3a975551",
     7: "129505c1",
     8: "c372e6d4",
+    9: "55cf10e9",
 }
 """The last commit of each release."""
 
