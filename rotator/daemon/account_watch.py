@@ -13,7 +13,6 @@ from functools import partial
 
 from rotator.adapters.logs import tag_reason
 from rotator.adapters.logs.format import log_context
-from rotator.core.model.alerts import AlertSet
 from rotator.core.model.health import Attempt
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import ProcessIdentity, Snapshot
@@ -22,14 +21,14 @@ from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
 from rotator.daemon.key_rule import KeyRuleJob
+from rotator.daemon.monitor_results import record_observation
+from rotator.daemon.monitors import AccountObservation
 from rotator.daemon.spending_watch import SpendingWatcher
 from rotator.engine.age_recorder import record_key_ages
-from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import poll_key_listing
 from rotator.engine.resync import ResyncReport, close_interrupted_intents, resync
-from rotator.engine.spend_monitor import collect_key_alerts
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.engine.usage import update_usage
 from rotator.errors import (
@@ -174,8 +173,6 @@ class AccountWatcher:
         state.listing = listing if context.fleet.dead_keys.dead_targets() else None
         state.budget_usage = update_usage(context, snapshots, listing)
         state.budget_usage_at = listing.started_at
-        if state.resynced_at is not None:  # until then, adopted keys would seem to be unmanaged
-            state.key_alerts = {**state.key_alerts, **self._collect_key_alerts(context, listing)}
         request_count = 1 + len(listing.workspaces) + len(listing.keys) // 100
         if context.rate_limiter.throttled_until() is not None:
             self._rate_limited_at = started_at
@@ -192,44 +189,30 @@ class AccountWatcher:
             return
         for name in changed_targets:
             self._reconciler.enqueue(name, listing)
-        if state.resynced_at is not None:
-            self.key_rule_job.submit(listing, is_resync=False)
-            self._poll_anomalies(context, listing, is_resync=False)
+        if state.resynced_at is not None:  # until then, adopted keys would seem to be unmanaged
+            self._monitor(context, listing, is_resync=False)
         self._publish_spending(context, listing, is_resync=False)
 
-    def _poll_anomalies(
-        self, context: Context, listing: AccountListing, *, is_resync: bool
-    ) -> None:
+    def _monitor(self, context: Context, listing: AccountListing, *, is_resync: bool) -> None:
+        """Pass a listing to the rule for unmanaged keys, and to the monitors."""
         state = self._state
-        unmanaged = state.config.openrouter.warn_unmanaged_keys
-        alerts = poll_spend_anomalies(
-            context, state.registry.snapshots(), listing, unmanaged=unmanaged
+        self.key_rule_job.submit(listing, is_resync=is_resync)
+        seen = AccountObservation(
+            state.config,
+            context.clock.now(),
+            context,
+            listing=listing,
+            snapshots=state.registry.snapshots(),
+            rule=self.key_rule_job.read_rule(),
         )
-        if not is_resync:  # Only a resync lists the workspaces that no target uses.
-            alerts += (
-                old for old in state.anomaly_alerts if old.key and old.key.hash not in listing.keys
-            )
-        state.anomaly_alerts = tuple(alerts)
-        state.spend_anomalies = {alert.name: alert.text for alert in alerts if alert.key is None}
+        # Only a resync lists the workspaces that no target uses.
+        record_observation(state, seen, is_partial=not is_resync or bool(listing.workspace_errors))
 
     def _publish_spending(
         self, context: Context, listing: AccountListing | None, *, is_resync: bool
     ) -> None:
         if self._spending_watcher is not None and listing is not None:
             self._spending_watcher.record_listing(context, listing, is_resync=is_resync)
-
-    def _collect_key_alerts(self, context: Context, listing: AccountListing) -> dict[str, AlertSet]:
-        """Return the alerts about the unmanaged and exempt keys of a listing."""
-        state = self._state
-        settings = state.config.openrouter
-        return collect_key_alerts(
-            context,
-            state.registry.snapshots(),
-            listing,
-            unmanaged=settings.warn_unmanaged_keys,
-            notify_at=settings.notify_at,
-            rule=self.key_rule_job.read_rule(),
-        )
 
     def _run_resync(self) -> None:
         """Resync all targets, and publish the result in the daemon's state (resync job).
@@ -319,9 +302,6 @@ class AccountWatcher:
             for target, report in removed:
                 self._reconciler.record_report(target, report)
         if resync_report.account is not None:
-            self.key_rule_job.submit(resync_report.account, is_resync=True)
-            # A resync covers all workspaces, so it also drops the subjects of keys that are gone.
-            self._state.key_alerts = self._collect_key_alerts(context, resync_report.account)
-            self._poll_anomalies(context, resync_report.account, is_resync=True)
+            self._monitor(context, resync_report.account, is_resync=True)
         record_key_ages(context, resync_report.account)
         return resync_report

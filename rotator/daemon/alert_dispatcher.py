@@ -10,14 +10,19 @@ import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
-from heapq import nlargest
 from typing import NamedTuple
 
 from rotator.adapters.alert_file import AlertFile
 from rotator.adapters.notify import Notifier
 from rotator.core.chat_text import escape_mentions_and_links
 from rotator.core.formatting import format_names, pluralize
-from rotator.core.model.alerts import AlertSet, SentAlerts, find_new_alerts, mark_alerts_sent
+from rotator.core.model.alerts import (
+    AlertSet,
+    AlertSeverity,
+    SentAlerts,
+    find_new_alerts,
+    mark_alerts_sent,
+)
 from rotator.core.spending.key_alerts import UNMANAGED_SUBJECT_PREFIX
 from rotator.daemon.alerts import GLOBAL_SUBJECT_PREFIX, STORE_SUBJECT
 from rotator.engine.context import Context
@@ -36,31 +41,40 @@ _FAILURES_BEFORE_SHORT_MESSAGE = 3
 class _Line(NamedTuple):
     """A line of a notification, and the number of alerts that it stands for."""
 
+    rank: tuple[AlertSeverity, float]
     text: str
-    alert_count: int = 1
+    alert_count: int
+    is_about_unmanaged_key: bool
 
 
 def _format_lines(
     new_alerts: Iterable[tuple[str, str]], alert_sets: Mapping[str, AlertSet]
-) -> list[_Line]:
-    """Return the lines for the new alerts. Targets with the same alert share a line."""
+) -> list[str]:
+    """Return the most severe lines, and count the rest. Targets with the same alert share a line."""
     subjects_by_text: dict[str, list[str]] = {}
-    unmanaged: dict[str, float] = {}
     for subject, text in new_alerts:
-        if subject.startswith(UNMANAGED_SUBJECT_PREFIX):
-            unmanaged[text] = alert_sets[subject].priorities.get(text, 0.0)
-        else:
-            subjects_by_text.setdefault(text, []).append(subject)
-    lines = []
-    for text, names in subjects_by_text.items():
-        is_global = names[0].startswith(GLOBAL_SUBJECT_PREFIX)
-        lines.append(_Line(text if is_global else f"{format_names(names)}: {text}", len(names)))
-    # Last and summarized, so that unmanaged keys cannot displace an alert about a target.
-    lines += map(_Line, nlargest(_MAX_UNMANAGED_KEY_LINES, unmanaged, key=unmanaged.__getitem__))
-    if (omitted := len(unmanaged) - _MAX_UNMANAGED_KEY_LINES) > 0:
-        summary = f"... and {omitted} more about unmanaged keys: run `rotator keys`"
-        lines.append(_Line(summary, omitted))
-    return lines
+        subjects_by_text.setdefault(text, []).append(subject)
+    lines = [
+        _Line(
+            alert_sets[names[0]].get_rank(text),
+            text
+            if names[0].startswith(GLOBAL_SUBJECT_PREFIX)
+            else f"{format_names(names)}: {text}",
+            len(names),
+            names[0].startswith(UNMANAGED_SUBJECT_PREFIX),
+        )
+        for text, names in subjects_by_text.items()
+    ]
+    lines.sort(key=lambda line: line.rank)
+    # Few lines are about unmanaged keys, because an account can have thousands of them.
+    surplus = {*[line for line in lines if line.is_about_unmanaged_key][_MAX_UNMANAGED_KEY_LINES:]}
+    lines = [line for line in lines if line not in surplus]
+    texts = [line.text for line in lines[:_MAX_MESSAGE_LINES]]
+    if omitted := sum(line.alert_count for line in lines[_MAX_MESSAGE_LINES:]):
+        texts.append(f"... and {omitted} more: run `rotator status` to see all")
+    if surplus:
+        texts.append(f"... and {len(surplus)} more about unmanaged keys: run `rotator keys`")
+    return texts
 
 
 def _summarize(new_alerts: list[tuple[str, str]], alert_sets: Mapping[str, AlertSet]) -> str:
@@ -198,15 +212,10 @@ class AlertDispatcher:
     def _send(self, new_alerts: list[tuple[str, str]], alert_sets: Mapping[str, AlertSet]) -> str:
         """Send one notification. Return why no destination accepted it, or "" if any did.
 
-        Only the first `_MAX_MESSAGE_LINES` lines are sent. Failures are logged and counted, and
-        repeated ones allow a short fallback message.
+        Failures are logged and counted, and repeated ones allow a short fallback message.
         """
-        lines = _format_lines(new_alerts, alert_sets)
         title = f"rotator {self._instance}: {_summarize(new_alerts, alert_sets)}"
-        texts = [line.text for line in lines[:_MAX_MESSAGE_LINES]]
-        if omitted := sum(line.alert_count for line in lines[_MAX_MESSAGE_LINES:]):
-            texts.append(f"... and {omitted} more: run `rotator status` to see all")
-        text = "\n".join(map(escape_mentions_and_links, texts))
+        text = "\n".join(map(escape_mentions_and_links, _format_lines(new_alerts, alert_sets)))
         try:
             failed_destinations = self._notifier.send(
                 title,

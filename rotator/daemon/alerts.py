@@ -1,4 +1,4 @@
-"""Collects the current alerts about targets, the account, the store and this host.
+"""Collects the current alerts about targets, the store and this host, and adds the account's.
 
 Subjects and alert names are stored in the record of sent alerts. Renaming one sends its alert
 again.
@@ -10,15 +10,15 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime
 
 from rotator.core.formatting import capitalize_first, short_hash
-from rotator.core.model.alerts import AlertSet, build_target_alerts, classify_outage
+from rotator.core.model.account_problems import AccountReport
+from rotator.core.model.alerts import AlertSet, AlertSeverity, build_target_alerts, classify_outage
 from rotator.core.model.health import Health
 from rotator.core.planner.lost_limit import build_lost_limit_alerts
 from rotator.core.reasons import Reason
 from rotator.core.rules.unused_key import build_unused_key_alerts
 from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.byok import build_byok_alerts
-from rotator.core.spending.credit import CreditBalance
-from rotator.core.spending.thresholds import get_notified_warning
+from rotator.core.spending.thresholds import build_limit_alert
 from rotator.engine.context import Context
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.storage.incidents import read_incidents
@@ -29,6 +29,39 @@ GLOBAL_SUBJECT_PREFIX = "*"
 
 STORE_SUBJECT = f"{GLOBAL_SUBJECT_PREFIX}vault"
 HEALTH_SUBJECT = f"{GLOBAL_SUBJECT_PREFIX}health"
+
+
+def collect_alerts(
+    context: Context,
+    reports: Mapping[str, ReconcileReport],
+    roster_warnings: Mapping[str, str],
+    account: AccountReport,
+    store_title: str,
+) -> dict[str, AlertSet]:
+    """Return the alerts that the daemon and a single run have in common, by subject.
+
+    Call this only while Vault is available and the process has started, because the result marks
+    the Vault outage and the question to the operator as resolved.
+
+    Args:
+        reports: the last report of each target, by name.
+        roster_warnings: maps the text of each warning about a customer list to its stable id.
+        store_title: what messages call the store.
+    """
+    now = context.clock.now()
+    roster_alerts = {name: text for text, name in roster_warnings.items()}
+    recovery = f"{capitalize_first(store_title)} is available again, and rotator has resumed work"
+    return {
+        f"{GLOBAL_SUBJECT_PREFIX}customers": AlertSet(
+            now, roster_alerts, legacy_names=roster_alerts
+        ),
+        STORE_SUBJECT: AlertSet(now, resolved_message=recovery),
+        f"{GLOBAL_SUBJECT_PREFIX}question": AlertSet(now),  # answered, or we would not be running
+        **collect_audit_alerts(context),
+        **collect_incident_alerts(context),
+        **account.build_alerts(),
+        **dict(collect_target_alerts(reports, context.rate_limiter.blocked_reason())),
+    }
 
 
 def collect_target_alerts(
@@ -73,71 +106,22 @@ def collect_target_alerts(
             and failure.reason is Reason.UNAUTHORISED
         ):
             failure = None
-        limit_warning = get_notified_warning(snapshot) if snapshot is not None else None
         alerts = dict(
             build_target_alerts(
-                status.attention_findings,
-                failure,
-                limit_warning,
-                report.finished_at,
-                status.consumer_impact,
+                status.attention_findings, failure, report.finished_at, status.consumer_impact
             )
         )
+        ranks = {}
         if snapshot is not None:
-            alerts |= build_byok_alerts(snapshot) | build_lost_limit_alerts(snapshot)
+            if limit_alert := build_limit_alert(snapshot):
+                alert_name, text, severity = limit_alert
+                alerts[alert_name] = text
+                ranks[text] = (severity, 0.0)
+            byok_alerts = build_byok_alerts(snapshot)
+            ranks |= dict.fromkeys(byok_alerts.values(), (AlertSeverity.OVERSPENDING, 0.0))
+            alerts |= byok_alerts | build_lost_limit_alerts(snapshot)
             alerts |= build_unused_key_alerts(snapshot)
-        yield name, AlertSet(report.finished_at, alerts)
-
-
-def collect_global_alerts(
-    roster_warnings: Mapping[str, str],
-    credit: CreditBalance | None,
-    now: datetime,
-    store_title: str,
-) -> dict[str, AlertSet]:
-    """Return the alerts that concern no single target, by subject.
-
-    Call this only while Vault is available and the process has started, because the result marks
-    the Vault outage and the question to the operator as resolved.
-
-    Args:
-        roster_warnings: maps the text of each warning about a customer list to its stable id.
-        credit: the account's credits, or None to leave the alerts about them unchanged.
-        store_title: what messages call the store.
-    """
-    roster_alerts = {name: text for text, name in roster_warnings.items()}
-    return {
-        f"{GLOBAL_SUBJECT_PREFIX}customers": AlertSet(
-            now, roster_alerts, legacy_names=roster_alerts
-        ),
-        STORE_SUBJECT: AlertSet(
-            now,
-            resolved_message=f"{capitalize_first(store_title)} is available again, and rotator has resumed work",
-        ),
-        f"{GLOBAL_SUBJECT_PREFIX}question": AlertSet(now),  # answered, or we would not be running
-        **(_build_credit_alerts(credit) if credit is not None else {}),
-    }
-
-
-def _build_credit_alerts(credit: CreditBalance) -> dict[str, AlertSet]:
-    """Give the forecast its own subject, so that 0.8.0 does not resolve it with its lower rate."""
-    alerts = credit.build_alerts()
-    forecast = {"low": alerts.pop("ends")} if "ends" in alerts else {}
-    return {
-        f"{GLOBAL_SUBJECT_PREFIX}credit": AlertSet(credit.observed_at, alerts),
-        f"{GLOBAL_SUBJECT_PREFIX}credit forecast": AlertSet(credit.observed_at, forecast),
-    }
-
-
-def build_management_key_alerts(
-    error: str | None, now: datetime, *, has_listed_keys: bool
-) -> dict[str, AlertSet]:
-    """Return the alert about a rejected management key, which only a successful listing resolves."""
-    if error is None and not has_listed_keys:
-        return {}
-    alerts = {"refused": f"No key is changed: {error}"} if error else {}
-    resolved_message = "OpenRouter accepts the management key again"
-    return {f"{GLOBAL_SUBJECT_PREFIX}key": AlertSet(now, alerts, resolved_message=resolved_message)}
+        yield name, AlertSet(report.finished_at, alerts, ranks=ranks)
 
 
 def build_health_alerts(context: Context, health: Health, subject: str) -> dict[str, AlertSet]:

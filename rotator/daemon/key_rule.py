@@ -1,38 +1,20 @@
-"""The daemon's job for the rule for unmanaged keys, and the alerts about a pass of that rule."""
+"""The daemon's job for the rule for unmanaged keys."""
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from contextlib import suppress
-from datetime import datetime, timedelta
 
-from rotator.core.formatting import format_names, pluralize, short_hash
-from rotator.core.keys.model import get_limit_period_start
-from rotator.core.model.alerts import AlertSet
-from rotator.core.scheduling.timestamps import parse_timestamp
-from rotator.core.spending.key_alerts import UNMANAGED_SUBJECT_PREFIX, label_key
-from rotator.core.spending.key_rule import NO_RECORD, KeyState, explain_disabled, has_reset
+from rotator.core.model.account_problems import ProblemKind
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
-from rotator.engine.context import Context
+from rotator.daemon.monitor_results import record_observation
+from rotator.daemon.monitors import AccountObservation
 from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
 from rotator.engine.observation.key_listing import AccountListing
-from rotator.engine.storage.alert_record import read_alert_record
-from rotator.errors import ServiceError
 from rotator.wiring.removed_limits import RuleReader
 
 _log = logging.getLogger(__name__)
-
-RULE_FAILURE = "The rule for unmanaged keys was not fully applied"
-
-_CAPPED_SUBJECT = "*default limit"
-_LISTED_UNTIL = "until "
-_MAX_LISTED_KEYS = 10
-_MAX_NEWS_AGE = timedelta(days=60)
-"""Shorter than the retention of sent alerts, so that no key is listed again after that."""
-
-_OVERDUE_AFTER = timedelta(minutes=30)
 
 
 class KeyRuleJob(BackgroundJob):
@@ -75,63 +57,8 @@ class KeyRuleJob(BackgroundJob):
         seconds = state.config.daemon.watch.total_seconds() / 2
         self._report = report = enforcer.run(keys, is_resync=has_resync, seconds=seconds)
         if report.error and report.error != previous.error:
-            _log.error("%s, will retry: %s", RULE_FAILURE, report.error)
-        now = context.clock.now()
-        state.key_rule_error = report.error
-        state.disabled_keys = tuple(
-            (key.name, why)
-            for key in report.keys.values()
-            if (why := explain_disabled(key, report.records.get(key.hash, NO_RECORD), now))
+            _log.error("%s, will retry: %s", ProblemKind.RULE_FAILED.title, report.error)
+        record_observation(
+            state,
+            AccountObservation(state.config, context.clock.now(), context, rule_report=report),
         )
-        if state.config.notify is not None:
-            state.key_rule_alerts = collect_rule_alerts(context, report)
-
-
-def collect_rule_alerts(context: Context, report: RuleReport) -> dict[str, AlertSet]:
-    """Return the alerts about disabled keys, newly capped keys and a failure, by subject."""
-    now = context.clock.now()
-    alerts = {}
-    for key in report.keys.values():
-        record = report.records.get(key.hash, NO_RECORD)
-        if not (why := explain_disabled(key, record, now)):
-            continue
-        name = f"{record.state} {record.since:%Y-%m-%d %H:%M:%S}"
-        if record.state is KeyState.DISABLED and has_reset(key, record.since, now - _OVERDUE_AFTER):
-            name += " overdue"
-            why = "is still disabled, although its limit has reset: run `rotator run --once`"
-        subject = f"{UNMANAGED_SUBJECT_PREFIX}disabled {short_hash(key.hash)}"
-        alerts[subject] = AlertSet(record.since, {name: f"Unmanaged key {label_key(key)} {why}"})
-    if report.error:
-        text = f"{RULE_FAILURE}: {report.error}"
-        alerts["*key rule"] = AlertSet(now, {str(now.date()): text})
-    if report.records:
-        with suppress(ServiceError):  # The next pass lists the same keys.
-            alerts |= _collect_capped_keys(context, report, now)
-    return alerts
-
-
-def _collect_capped_keys(
-    context: Context, report: RuleReport, now: datetime
-) -> dict[str, AlertSet]:
-    """Return today's alert about the keys that no notification has listed yet.
-
-    The alert is named after the day. Its second name records up to when it lists the keys.
-    """
-    sent = read_alert_record(context.ledgers)[0].sent.get(_CAPPED_SUBJECT, {})
-    today = str(now.date())
-    marks = (name.removeprefix(_LISTED_UNTIL) for name in sent if name.startswith(_LISTED_UNTIL))
-    # If two daemons have left a mark, only one has sent its list.
-    listed_until = min(map(parse_timestamp, marks), default=now - _MAX_NEWS_AGE)
-    capped = {
-        label_key(key): record.capped_at
-        for key in report.keys.values()
-        if (record := report.records.get(key.hash, NO_RECORD)).capped_at > listed_until
-        if record.limits and key.limit is not None
-    }
-    if not capped or today in sent:
-        return {}
-    names = format_names(capped, _MAX_LISTED_KEYS)
-    text = f"{pluralize(len(capped), 'unmanaged key')} got the default limit: {names}"
-    mark = _LISTED_UNTIL + max(capped.values()).isoformat()
-    midnight = get_limit_period_start("daily", now)
-    return {_CAPPED_SUBJECT: AlertSet(midnight, {today: text}, legacy_names={today: mark})}

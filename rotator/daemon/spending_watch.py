@@ -53,6 +53,7 @@ class SpendingWatcher:
             listing.keys.values(),
             compute_listed_usage(context, snapshots, listing),
             {target.name for target in state.registry.targets()},
+            context.identity.installation,
             listing.workspaces,
             is_complete=listing.is_complete,
         )

@@ -6,12 +6,11 @@ from datetime import datetime
 from functools import partial
 
 from rotator.core.keys.age_records import AgeRecord, adds_evidence, build_age_record
-from rotator.core.keys.model import IssuedKey
-from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.core.spending.usage import format_period_name
 from rotator.engine.context import Context, log
 from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.observation.key_owners import find_indexed_owner
 from rotator.engine.storage.key_ages import locate_key_ages
 from rotator.errors import AuditUnavailableError, ServiceError
 
@@ -21,7 +20,7 @@ def record_key_ages(context: Context, account: AccountListing | None) -> None:
     if account is None or not account.is_complete or context.is_stopping():
         return
     at = account.started_at
-    record = build_age_record(account.keys.values(), at, partial(_find_owner, context))
+    record = build_age_record(account.keys.values(), at, partial(find_indexed_owner, context))
 
     def append(records: tuple[AgeRecord, ...], now: datetime) -> tuple[AgeRecord, ...] | None:
         # With a wrong local clock, the record would vouch for another day.
@@ -36,16 +35,3 @@ def record_key_ages(context: Context, account: AccountListing | None) -> None:
         )
     except (ServiceError, AuditUnavailableError) as error:
         log.warning("failed to record the ages of the account's keys, will retry: %s", error)
-
-
-def _find_owner(context: Context, key: IssuedKey) -> KeyOwner:
-    """Return a key's owner from what the resync has indexed, without a request."""
-    index = context.fleet.index
-    if serving := index.other_targets_serving(key.hash, ""):
-        return KeyOwner(KeyRole.SERVED, min(serving))
-    tracking = index.targets_listing_key(key.hash)
-    if configured := index.find_targets(tracking):
-        return KeyOwner(KeyRole.OLD, configured[0].name)
-    if tracking:
-        return KeyOwner(KeyRole.LEFT_BEHIND, min(tracking))
-    return KeyOwners({}, (), context.identity.installation).find_owner(key)

@@ -10,6 +10,7 @@ from math import inf
 
 from rotator.core.formatting import short_hash
 from rotator.core.keys.model import IssuedKey, SpendCounters, find_invalid_reason
+from rotator.core.model.account_problems import AccountProblem, AlertId, ProblemKind
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.anomalies import (
     HISTORY_DAYS,
@@ -17,7 +18,8 @@ from rotator.core.spending.anomalies import (
     advance_history,
     needs_earlier_months,
 )
-from rotator.core.spending.key_alerts import AnomalyAlert
+from rotator.core.spending.key_alerts import UNMANAGED_SUBJECT_PREFIX
+from rotator.core.spending.key_rule import KeyRule
 from rotator.core.spending.usage import (
     HASH_PREFIX_CHARS,
     SpendAmount,
@@ -26,7 +28,7 @@ from rotator.core.spending.usage import (
 )
 from rotator.engine.context import Context, log
 from rotator.engine.observation.key_listing import AccountListing
-from rotator.engine.spend_monitor import is_unmanaged
+from rotator.engine.observation.key_owners import is_unmanaged
 from rotator.engine.storage.audit import audit_attention
 from rotator.engine.storage.spend_histories import Histories, update_histories
 from rotator.engine.storage.usage_reports import read_period_usage
@@ -34,8 +36,8 @@ from rotator.engine.usage import compute_listed_usage
 from rotator.errors import AuditUnavailableError, ServiceError
 
 _DAYS_PER_MONTH = 30
-_BELOW_LIMIT = ". If that is unintended, lower its limit or stop the application"
-_THROUGH_BYOK = ", through BYOK. Its limit does not count BYOK"
+_BELOW_LIMIT = "if that is unintended, lower its limit or stop the application"
+_THROUGH_BYOK = "its limit does not count BYOK"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +47,7 @@ class _Series:
     Attributes:
         name: the target's name, or the key's hash prefix.
         earlier: the average daily spending in earlier months, or None.
-        advice: what an alert appends to the description of an anomaly.
+        advice: the next step if the spending is unusual.
     """
 
     name: str
@@ -66,11 +68,12 @@ def poll_spend_anomalies(
     account: AccountListing,
     *,
     unmanaged: bool,
+    rule: KeyRule | None = None,
     may_write: bool = True,
-) -> list[AnomalyAlert]:
+) -> list[AccountProblem]:
     """Return the current anomalies. With `may_write`, store them and audit targets' new ones."""
     now = account.started_at
-    sources = [_iter_key_series(context, account)] if unmanaged else []
+    sources = [_iter_key_series(context, account, rule or KeyRule())] if unmanaged else []
     if context.fleet.usage.latest is not None:  # Without it, the totals would lack deleted keys.
         usage = compute_listed_usage(context, snapshots, account)
         sources.append(_iter_target_series(context, usage, account))
@@ -93,21 +96,32 @@ def poll_spend_anomalies(
         return recent
 
     before, after = update_histories(context, advance, may_write=may_write)
-    alerts: dict[str, AnomalyAlert] = {}
+    problems: dict[str, AccountProblem] = {}
     for series in watched:
         history = after.get(series.id)
-        if history is None or history.anomaly is None or series.name in alerts:
+        if history is None or history.anomaly is None or series.name in problems:
             continue
         summary = history.describe(history.anomaly, series.spent)
-        alert = AnomalyAlert(series.name, series.key, history.anomaly.since, summary, series.advice)
-        alerts[series.name] = alert
+        summary += ", through BYOK" if series.only_byok else ""
+        # The alert is named after its first day and is never resolved, so that a process which does
+        # not see the anomaly cannot cause a second notification.
+        subject = f"{UNMANAGED_SUBJECT_PREFIX if series.key else '*'}anomaly {series.name}"
+        problems[series.name] = problem = AccountProblem(
+            ProblemKind.UNUSUAL_SPENDING,
+            summary,
+            series.advice,
+            AlertId(subject, str(history.anomaly.since), now),
+            series.key,
+            None if series.key else series.name,
+        )
         is_new = series.id not in before or before[series.id].anomaly != history.anomaly
         if is_new and may_write and series.key is None:
-            log.warning("target %s: %s", series.name, alert.text)
+            text = problem.add_advice(summary)
+            log.warning("target %s: %s", series.name, text)
             # The error is already logged, and no change depends on this event.
             with suppress(AuditUnavailableError):
-                audit_attention(context, series.name, alert.text)
-    return list(alerts.values())
+                audit_attention(context, series.name, text)
+    return list(problems.values())
 
 
 def _iter_target_series(
@@ -138,7 +152,7 @@ def _iter_target_series(
             average = earlier.byok / _DAYS_PER_MONTH if earlier else None
             yield _Series(target.name, spent.byok, average, advice, only_byok=True)
         if not (has_limit and target.is_customer):
-            advice = ". It has no `limit` in the configuration: set one, or stop the application"
+            advice = "it has no `limit` in the configuration: set one, or stop the application"
             average = (earlier.credits + earlier.byok) / _DAYS_PER_MONTH if earlier else None
             yield _Series(
                 target.name,
@@ -148,7 +162,7 @@ def _iter_target_series(
             )
 
 
-def _iter_key_series(context: Context, account: AccountListing) -> Iterator[_Series]:
+def _iter_key_series(context: Context, account: AccountListing, rule: KeyRule) -> Iterator[_Series]:
     """Yield the unmanaged keys' series. A key's lifetime stands for the earlier months."""
     now = account.started_at
 
@@ -164,7 +178,10 @@ def _iter_key_series(context: Context, account: AccountListing) -> Iterator[_Ser
             continue
         if key.limit is None:
             command = f"rotator keys limit {short_hash(key.hash)} AMOUNT --reset monthly"
-            yield build(key, f". It has no limit: set one with `{command}`")
+            # The listing may precede the pass of the rule that gives the key a limit.
+            gets_limit = rule.limit is not None and rule.covers(key)
+            advice = _BELOW_LIMIT if gets_limit else f"it has no limit: set one with `{command}`"
+            yield build(key, advice)
             continue
         if not key.include_byok_in_limit:
             yield build(key, _THROUGH_BYOK, only_byok=True)

@@ -8,6 +8,7 @@ from datetime import datetime
 from heapq import nlargest
 
 from rotator.core.formatting import format_money, format_names, format_target_count, pluralize
+from rotator.core.model.account_problems import AccountProblem, ProblemKind, View
 from rotator.core.reasons import Severity
 from rotator.core.spending.account import AccountSpending, Spender
 from rotator.core.spending.activity import ActivityReport, format_cents
@@ -22,8 +23,6 @@ MAX_SPENDERS = 8
 _ROWS_FOR_TODAY = 2
 """Rows for today's largest spenders, because a new runaway does not lead the month yet."""
 
-_MIN_RISE_FACTOR = 2
-_MIN_RISE_USD = 10.0
 _ROUNDING_USD = 0.05
 _MAX_NAME_CHARS = 60
 _MAX_FORECAST_DAYS = 365
@@ -54,14 +53,14 @@ class SpenderRow:
         severity: how close the spender is to its limit, which determines the bar's color.
         width: the bar's width, which is the percentage of the limit that is spent.
         text: the spending against the limit.
-        is_rising: whether today's spending is far above the average of this month's other days.
+        is_unusual: whether the spender has an open alert about unusual spending.
     """
 
     spender: Spender
     severity: Severity
     width: float
     text: str
-    is_rising: bool
+    is_unusual: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,19 +98,34 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
             figures.append(_build_credit_figure(state.credit))
     elif not spenders:
         return None
-    earlier_days = account.observed_at.day - 1 if account is not None else 0
-    rows = [_build_spender_row(spender, earlier_days) for spender in _select_largest(spenders)]
-    unusual = format_names([name for name, _ in list_anomalies(state)])
-    return SpendingPanel(figures, rows, _summarize(spenders), checked_at, unusual)
-
-
-def list_anomalies(state: DaemonState) -> list[tuple[str, str]]:
-    """Return the name and the summary of each anomaly that the page may show, the newest first."""
-    return [
-        (f"“{format_key_name(alert.key.name)}”" if alert.key else alert.name, alert.summary)
-        for alert in sorted(state.anomaly_alerts, key=lambda alert: alert.since, reverse=True)
-        if alert.key is None or state.account_spending is not None
+    unusual = {
+        problem.key.hash if problem.key else problem.target: name_spender(problem)
+        for problem in list_page_problems(state)
+        if problem.kind is ProblemKind.UNUSUAL_SPENDING
+    }
+    rows = [
+        _build_spender_row(spender, is_unusual=(spender.key_hash or spender.name) in unusual)
+        for spender in _select_largest(spenders)
     ]
+    names = format_names(unusual.values())
+    return SpendingPanel(figures, rows, _summarize(spenders), checked_at, names)
+
+
+def list_page_problems(state: DaemonState) -> list[AccountProblem]:
+    """Return the account's problems. A page that may not show unmanaged keys omits theirs."""
+    return [
+        problem
+        for problem in state.report_account().select(View.PAGE)
+        if state.account_spending is not None
+        or (problem.key is None and problem.kind is not ProblemKind.RULE_FAILED)
+    ]
+
+
+def name_spender(problem: AccountProblem) -> str:
+    """Return the name of a problem's key or target, or "". Backticks would mark a command."""
+    if problem.key is None:
+        return problem.target or ""
+    return f"“{format_key_name(problem.key.name)}”".replace("`", "'")
 
 
 def format_spender_name(spender: Spender) -> str:
@@ -214,16 +228,7 @@ def _format_count(spenders: Sequence[Spender]) -> str:
     return " and ".join(parts)
 
 
-def _is_rising(spender: Spender, earlier_days: int) -> bool:
-    """Detect a runaway that has no alert, because it began before rotator's first listing."""
-    today = _get_spent_today(spender)
-    if not earlier_days or today < _MIN_RISE_USD:
-        return False
-    average = max(0.0, spender.budget.spent_this_month - today) / earlier_days
-    return today > _MIN_RISE_FACTOR * average
-
-
-def _build_spender_row(spender: Spender, earlier_days: int) -> SpenderRow:
+def _build_spender_row(spender: Spender, *, is_unusual: bool) -> SpenderRow:
     """Return one row. Its severity and bar width show how much of the limit is spent."""
     usage = spender.budget
     severity = (
@@ -242,4 +247,4 @@ def _build_spender_row(spender: Spender, earlier_days: int) -> SpenderRow:
         )
         text = f"{spent} of {format_money(usage.limit)} {_PERIOD_LABELS[usage.reset]}"
     width = round(100 * min(1.0, usage.spent_fraction), 2)
-    return SpenderRow(spender, severity, width, text, _is_rising(spender, earlier_days))
+    return SpenderRow(spender, severity, width, text, is_unusual)

@@ -97,14 +97,15 @@ def _result_to_json(result: CheckResult) -> dict[str, Any]:
 
 
 def _print_overview(results: Sequence[CheckResult]) -> None:
-    """Print the overall result, then failures and warnings, and then the checks that passed."""
+    """Print the overall result, then failures, warnings and notes, and then the checks that passed."""
     failed = [result for result in results if not result.ok]
     warnings = [result for result in results if result.ok and result.warning]
-    passed = [result for result in results if result.ok and not result.warning]
+    notes = [result for result in results if result.label == "note"]
+    passed = [result for result in results if result.label == "ok"]
     routine = [result for result in passed if result.name in _ROUTINE_CHECKS and not result.hint]
     caveat = f", with {pluralize(len(warnings), 'warning')}" if warnings else ""
     echo(f"{pluralize(len(failed), 'check') if failed else 'No check'} failed{caveat}.")
-    for result in (*failed, *warnings, *passed):
+    for result in (*failed, *warnings, *notes, *passed):
         if result not in routine:
             _print_result(result)
     if routine:
@@ -113,8 +114,7 @@ def _print_overview(results: Sequence[CheckResult]) -> None:
 
 def _print_result(result: CheckResult) -> None:
     """Print one check's status and detail, and its hint on a second line."""
-    mark = "FAIL" if not result.ok else "warn" if result.warning else "ok"
-    color = {"FAIL": FAILURE_COLOR, "warn": WARNING_COLOR}.get(mark)
-    echo(f"{mark:4}  {result.name}: {result.detail}", indent=6, color=color)
+    color = {"FAIL": FAILURE_COLOR, "warn": WARNING_COLOR}.get(result.label)
+    echo(f"{result.label:4}  {result.name}: {result.detail}", indent=6, color=color)
     if result.hint:
         echo(f"      -> {result.hint}", indent=9)

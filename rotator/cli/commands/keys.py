@@ -22,9 +22,9 @@ from rotator.cli.common.compliance_output import (
     print_compliance_csv,
 )
 from rotator.cli.common.key_rule_output import (
+    print_key_problems,
     print_rule_preview,
     print_steps,
-    print_stopped_keys,
 )
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import csv_option, json_option, parse_duration_option
@@ -57,7 +57,13 @@ from rotator.core.formatting import (
     pluralize,
     short_hash,
 )
-from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limit_period_end
+from rotator.core.keys.model import (
+    MAX_LIMIT_USD,
+    IssuedKey,
+    KeyLimit,
+    get_limit_period_end,
+    label_key,
+)
 from rotator.core.keys.owner import describe_owner
 from rotator.core.scheduling.durations import format_duration, parse_duration
 from rotator.core.spending.key_rule import KeyRule, is_at_limit
@@ -224,9 +230,11 @@ def keys(
     else:
         _print_table(matching, show_all=everything)
         stopped = [
-            (entry.key, entry.disabled_reason) for entry in matching if entry.disabled_reason
+            f"The key {label_key(entry.key)} {entry.disabled_reason}"
+            for entry in matching
+            if entry.disabled_reason
         ]
-        print_stopped_keys(stopped, show_all=everything)
+        print_key_problems(stopped, show_all=everything)
         _print_summary(entries, idle, older_than)
     if older_than is None:
         return exit_codes.DONE

@@ -8,9 +8,7 @@ from typing import Any
 import click
 
 from rotator.cli.app import CliSession
-from rotator.cli.common.key_rule_output import (
-    print_stopped_keys,
-)
+from rotator.cli.common.key_rule_output import print_key_problems
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
 from rotator.cli.common.state_styles import STATE_STYLES
@@ -40,6 +38,7 @@ from rotator.core.formatting import (
     short_hash,
 )
 from rotator.core.keys.unaccounted import UnaccountedReport
+from rotator.core.model.account_problems import ProblemKind
 from rotator.core.model.incidents import Incident
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
@@ -95,10 +94,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
         print_json(
             {
                 **status_report_to_json(report, _row_to_json),
-                "stopped_keys": [
-                    {"hash": key.hash, "name": key.name, "detail": why}
-                    for key, why in report.stopped_keys
-                ],
+                **_problems_to_json(report),
                 "incidents": [_incident_to_json(incident) for incident in report.incidents],
                 "last_run": last_run and last_run.to_json(),
                 "stopped_schedule": report.stopped_schedule and str(report.stopped_schedule),
@@ -114,7 +110,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
             if report.is_audit_failing():
                 print_last_run(config, report)
         else:
-            if report.rows or not (report.groups or report.unmanaged_count):
+            if report.rows or not (report.groups or (report.unmanaged and report.unmanaged.keys)):
                 _print_status_table(report.rows, report.now, show_all=everything)
             print_groups(report.groups, "status")
             _print_unmanaged_keys(config, report, show_all=everything)
@@ -147,13 +143,44 @@ def _print_named_targets(config: Config, report: StatusReport, *, show_all: bool
 
 
 def _print_unmanaged_keys(config: Config, report: StatusReport, *, show_all: bool) -> None:
-    if not report.unmanaged_count:
-        return
-    default = "no default limit"
-    if (rule := config.key_rule) is not None and rule.limit is not None:
-        default = f"a default limit of {format_limit(rule.limit, rule.reset)}"
-    echo(f"rotator monitors {pluralize(report.unmanaged_count, 'unmanaged key')}, with {default}.")
-    print_stopped_keys(report.stopped_keys, show_all=show_all)
+    if report.unmanaged is not None and (keys := report.unmanaged.keys.values()):
+        default = "with no default limit"
+        if (rule := config.key_rule) is not None and rule.limit is not None:
+            limit = format_limit(rule.limit, rule.reset)
+            default = f"{sum(map(rule.has_capped, keys))} with the default limit of {limit}"
+        echo(f"rotator monitors {pluralize(len(keys), 'unmanaged key')}, {default}.")
+    texts = [problem.text for problem in report.problems if problem.key is not None]
+    print_key_problems(texts, show_all=show_all)
+
+
+def _problems_to_json(report: StatusReport) -> dict[str, Any]:
+    """Return the part of the JSON document about the account's problems.
+
+    Fields of status:
+        account_problems: the open [warnings about the account](monitoring.md#where-a-problem-is-shown),
+            the most severe first. Each has a `kind`, a `detail`, the next step in `advice`, and the
+            `target` or the `hash` of the unmanaged key that it concerns
+        stopped_keys: the unmanaged keys that a limit has stopped, with `hash`, `name` and `detail`.
+            It is empty unless there is a rule for unmanaged keys, or no target
+    """
+    stopped = (ProblemKind.KEY_DISABLED, ProblemKind.KEY_AT_LIMIT) if report.unmanaged else ()
+    return {
+        "account_problems": [
+            {
+                "kind": problem.kind.name.lower(),
+                "detail": problem.sentence,
+                "advice": problem.advice or None,
+                "target": problem.target,
+                "hash": problem.key and problem.key.hash,
+            }
+            for problem in report.problems
+        ],
+        "stopped_keys": [
+            {"hash": problem.key.hash, "name": problem.key.name, "detail": problem.summary}
+            for problem in report.problems
+            if problem.key is not None and problem.kind in stopped
+        ],
+    }
 
 
 def _print_unaccounted(report: UnaccountedReport, *, show_all: bool) -> None:

@@ -12,10 +12,9 @@ from rotator.core.formatting import (
     format_names,
     pluralize,
     quote_untrusted,
-    short_hash,
 )
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, label_key
 from rotator.core.spending.key_rule import KeyRule, RuleStep, is_at_limit
 
 if TYPE_CHECKING:
@@ -47,7 +46,7 @@ def print_rule_preview(preview: RulePreview, writes_per_minute: int) -> None:
         echo("These keys have reached the limit, and will be rejected immediately:")
     for key in rejected:
         spent = format_money(key.credits.get_period_amount(key.limit_reset))
-        echo(f"  {_label(key)} has spent {spent}", indent=4)
+        echo(f"  {label_key(key)} has spent {spent}", indent=4)
     for reason, keys in preview.skipped.items():
         names = _list_names(keys, 1 if parse_marker(keys[0].name) else len(keys))
         echo(f"Skips {pluralize(len(keys), 'key')} ({reason}): {names}", indent=2)
@@ -79,13 +78,12 @@ def print_steps(steps: Iterable[RuleStep], *, is_done: bool, show_all: bool = Fa
         echo(f"{change} {pluralize(len(keys), 'unmanaged key')}: {names}", indent=2)
 
 
-def print_stopped_keys(keys: Sequence[tuple[IssuedKey, str]], *, show_all: bool) -> None:
-    """Print why each key is rejected."""
-    shown = keys if show_all else keys[:_MAX_KEYS]
-    for key, why in shown:
-        echo(f"The key {_label(key)} {why}.", indent=2)
-    if len(shown) < len(keys):
-        echo(f"... and {len(keys) - len(shown)} more, see --all")
+def print_key_problems(sentences: Sequence[str], *, show_all: bool) -> None:
+    shown = sentences if show_all else sentences[:_MAX_KEYS]
+    for sentence in shown:
+        echo(f"{sentence}.", indent=2)
+    if len(shown) < len(sentences):
+        echo(f"... and {len(sentences) - len(shown)} more, see --all")
 
 
 def step_to_json(step: RuleStep) -> dict[str, Any]:
@@ -97,10 +95,6 @@ def step_to_json(step: RuleStep) -> dict[str, Any]:
         "limit": key.limit,
         "limit_reset": key.limit_reset,
     }
-
-
-def _label(key: IssuedKey) -> str:
-    return f"{short_hash(key.hash)} {quote_untrusted(key.name)}"
 
 
 def _list_names(keys: Sequence[IssuedKey], maximum: int = _MAX_KEYS) -> str:

@@ -18,6 +18,8 @@ from rotator.cli.common.target_format import format_failure, list_notes, plan_to
 from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, is_terminal
 from rotator.config import Config
 from rotator.core.formatting import format_names, format_time_until, pluralize
+from rotator.core.model.account_problems import ProblemKind
+from rotator.core.model.alerts import AlertSeverity
 from rotator.core.reasons import TargetState
 from rotator.core.target import AccessState, CustomerRef
 from rotator.errors import UnauthorizedError
@@ -59,22 +61,16 @@ def print_global_warnings(report: StatusReport) -> None:
             f"No key will be changed until you resolve this: {report.question}.",
             color=FAILURE_COLOR,
         )
-    if (
-        isinstance(report.openrouter_error, UnauthorizedError)
-        and report.openrouter_error.status is not None
-    ):
-        echo(
-            "OpenRouter rejects the management key. No key can be changed until this is fixed.",
-            color=FAILURE_COLOR,
-        )
-        echo(str(report.openrouter_error))
-    elif report.openrouter_error is not None:
+    problems = [problem for problem in report.problems if problem.key is None]
+    is_key_rejected = any(found.kind is ProblemKind.MANAGEMENT_KEY_REJECTED for found in problems)
+    if report.openrouter_error is not None and not is_key_rejected:
         echo(
             f"Failed to check with OpenRouter which keys work: {report.openrouter_error}",
             color=FAILURE_COLOR,
         )
-    if report.credit is not None and (credit_alert := report.credit.build_alerts().get("ended")):
-        echo(f"{credit_alert}.", color=FAILURE_COLOR)
+    for problem in problems:
+        is_blocking = problem.kind.severity is AlertSeverity.BLOCKING
+        echo(f"{problem.text}.", color=FAILURE_COLOR if is_blocking else WARNING_COLOR)
     throttled_until = report.throttled_until()
     if throttled_until is not None:
         echo(
@@ -93,13 +89,9 @@ def print_global_warnings(report: StatusReport) -> None:
         )
         if warning is not None
     ]
-    notes += [f"{name} {anomaly}" for name, anomaly in report.spend_anomalies.items()]
     for note in notes:
         echo(f"{note}.", color=WARNING_COLOR)
-    is_blocked = (
-        report.question or report.openrouter_error is not None or report.is_credit_exhausted()
-    )
-    if is_blocked or throttled_until is not None or notes:
+    if report.question or report.openrouter_error or problems or throttled_until or notes:
         echo()
 
 
@@ -244,7 +236,6 @@ def status_report_to_json(
         stopped_schedule: a warning that steps are late because the daemon or the
             [schedule has stopped](schedule.md#if-the-schedule-stops)
         undelivered_alert: a warning that no destination has accepted a pending notification
-        stopped_keys: the unmanaged keys that a limit has stopped, with `hash`, `name` and `detail`
         unmanaged_error: why the unmanaged keys could not be checked
     """
     error = str(report.openrouter_error) if report.openrouter_error is not None else None

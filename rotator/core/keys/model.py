@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Annotated, Any, TypeVar, cast
 
-from rotator.core.formatting import format_limit
+from rotator.core.formatting import format_limit, quote_untrusted, short_hash
 from rotator.core.reasons import Reason
 from rotator.core.stored import Stored
 from rotator.core.target import LimitReset
@@ -405,3 +405,8 @@ def intern_value(value: HashableT) -> HashableT:
 def _get_cached_instance(value: Hashable) -> Hashable:
     """Return the cached equal value. `lru_cache` does the work: a new value is added to it."""
     return value
+
+
+def label_key(key: IssuedKey) -> str:
+    """Name a key in a sentence, such as ``3f9a21c07b44 "checkout"``."""
+    return f"{short_hash(key.hash)} {quote_untrusted(key.name)}"

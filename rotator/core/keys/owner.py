@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -33,14 +33,51 @@ class KeyOwner:
         role: the key's relation to this installation.
         target: the target's name, or None if the key is unknown.
         deleted_at: when rotator deleted the key, or None.
+        is_unmanaged: whether no target, here or in another installation, will change the key.
     """
 
     role: KeyRole
     target: str | None = None
     deleted_at: datetime | None = None
+    is_unmanaged: bool = field(default=False, compare=False)
 
 
-UNKNOWN_OWNER = KeyOwner(KeyRole.UNKNOWN)
+UNKNOWN_OWNER = KeyOwner(KeyRole.UNKNOWN, is_unmanaged=True)
+
+
+def classify_key(
+    key: IssuedKey,
+    installation: str,
+    is_configured: Callable[[str], object] = lambda _: True,
+    *,
+    serving: Collection[str] = (),
+    retiring: Collection[str] = (),
+    former: Collection[str] = (),
+) -> KeyOwner:
+    """Return who owns a key. This is the table "Who owns a key" in the glossary.
+
+    The records of this store take precedence over the marker, because a key can be adopted.
+
+    Args:
+        is_configured: whether this configuration has the target with a name.
+        serving: the targets that serve the key.
+        retiring: the targets that will disable and delete the key.
+        former: the targets that had the key, and leave it as it is.
+    """
+    for role, names in ((KeyRole.SERVED, serving), (KeyRole.OLD, retiring)):
+        if target := min(filter(is_configured, names), default=None):
+            return KeyOwner(role, target)
+    recorded = min((*serving, *retiring, *former), default=None)
+    marker = parse_marker(key.name)
+    if marker is None:
+        if recorded is None:
+            return UNKNOWN_OWNER
+        return KeyOwner(KeyRole.LEFT_BEHIND, recorded, is_unmanaged=not retiring)
+    if marker.installation != installation:
+        role = KeyRole.OF_ANOTHER if recorded is None else KeyRole.LEFT_BEHIND
+        return KeyOwner(role, recorded or marker.target)
+    is_unmanaged = not retiring and not is_configured(marker.target)
+    return KeyOwner(KeyRole.LEFT_BEHIND, recorded or marker.target, is_unmanaged=is_unmanaged)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,13 +98,7 @@ class KeyOwners:
 
     def find_owner(self, key: IssuedKey) -> KeyOwner:
         """Return a key's owner from the index or, failing that, from the key's marker."""
-        if key.hash in self.known:
-            return self.known[key.hash]
-        marker = parse_marker(key.name)
-        if marker is None:
-            return UNKNOWN_OWNER
-        is_ours = marker.installation == self.installation
-        return KeyOwner(KeyRole.LEFT_BEHIND if is_ours else KeyRole.OF_ANOTHER, marker.target)
+        return self.known.get(key.hash) or classify_key(key, self.installation)
 
 
 def describe_owner(owner: KeyOwner | None) -> str:

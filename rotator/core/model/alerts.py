@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from enum import IntEnum, auto
 from typing import Any
 
-from rotator.core.formatting import format_exact_money, format_money, short_hash
-from rotator.core.ledger.model import FailureRecord, LimitWarning
+from rotator.core.formatting import short_hash
+from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
 from rotator.core.scheduling.timestamps import parse_timestamp
@@ -35,6 +36,21 @@ They stay on record for a day, because such a daemon beside this one would repea
 """
 
 
+class AlertSeverity(IntEnum):
+    """The order of a notification's lines. A long notification drops the last ones."""
+
+    BLOCKING = auto()
+    """No key can be used or changed."""
+    FAULT = auto()
+    """The default: a target or rotator itself needs an operator."""
+    DISABLED = auto()
+    AT_LIMIT = auto()
+    OVERSPENDING = auto()
+    NEARLY_SPENT = auto()
+    THRESHOLD = auto()
+    NOTICE = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class AlertSet:
     """The active alerts of one subject at one time.
@@ -45,14 +61,17 @@ class AlertSet:
             must stay the same while the problem lasts, even if the text changes.
         legacy_names: by an alert's name, the different name that 0.3.0 stores for it.
         resolved_message: the notification to send when all sent alerts are resolved, or "".
-        priorities: by an alert's text, its priority in a summary, which shows only the highest.
+        ranks: by an alert's text, its severity and its position among alerts of that severity.
     """
 
     observed_at: datetime
     alerts: Mapping[str, str] = field(default_factory=dict)
     legacy_names: Mapping[str, str] = field(default_factory=dict)
     resolved_message: str = ""
-    priorities: Mapping[str, float] = field(default_factory=dict)
+    ranks: Mapping[str, tuple[AlertSeverity, float]] = field(default_factory=dict)
+
+    def get_rank(self, text: str) -> tuple[AlertSeverity, float]:
+        return self.ranks.get(text, (AlertSeverity.FAULT, 0.0))
 
 
 def is_store_failure(failure: FailureRecord) -> bool:
@@ -77,7 +96,6 @@ def classify_outage(error: ServiceError | None) -> str:
 def build_target_alerts(
     findings: Iterable[Finding],
     failure: FailureRecord | None,
-    limit_warning: LimitWarning | None,
     now: datetime,
     consumer_impact: str,
 ) -> Iterator[tuple[str, str]]:
@@ -87,7 +105,6 @@ def build_target_alerts(
         findings: the findings that require an operator to act. Each is an alert.
         failure: the current failure. It becomes an alert after an hour, or immediately if the store
             rejects the target's secret, because waiting does not fix that.
-        limit_warning: the latest warning that spending approaches the limit.
         consumer_impact: a sentence on whether applications have a working key during the failure.
     """
     for finding in findings:
@@ -104,13 +121,6 @@ def build_target_alerts(
         )
         summary = f"a change has been failing for more than an hour: {failure.reason.meaning}"
         yield "failing", f"{summary} {consumer_impact} rotator keeps trying. {detail}"
-    if limit_warning is not None:
-        period_start = f" {limit_warning.since:%Y-%m-%d}" if limit_warning.since else ""
-        spent = f"{format_money(limit_warning.spent)} of {format_exact_money(limit_warning.limit)}"
-        yield (
-            f"limit {limit_warning.share} of {limit_warning.limit:g}{period_start}",
-            f"has spent {limit_warning.share}% of its limit: {spent}",
-        )
 
 
 def find_new_alerts(sent: SentAlerts, current: Mapping[str, AlertSet]) -> Iterator[tuple[str, str]]:

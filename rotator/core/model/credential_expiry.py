@@ -1,9 +1,13 @@
-"""Decides when to warn that one of rotator's own credentials will expire."""
+"""Decides when one of rotator's own credentials is a problem, because it expires or is rejected."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+
+from rotator.core.model import checks
+from rotator.core.model.account_problems import AccountProblem, AccountReport, AlertId, ProblemKind
+from rotator.core.model.alerts import AlertSet
 
 EXPIRY_WARNING_PERIOD = timedelta(days=14)
 """How long before one of rotator's own credentials expires the warnings start."""
@@ -36,3 +40,30 @@ class ExpiringCredential:
         if self.created_at is not None:
             period = min(period, (self.expires_at - self.created_at) / 4)
         return self.expires_at - now <= period
+
+    def check(self, now: datetime) -> AccountProblem | None:
+        """Return the problem if the credential expires soon.
+
+        The alert's subject includes the expiry, so that neither a failed lookup nor another process
+        with another credential resolves the alert, which would then be sent again.
+        """
+        is_notified = self.needs_notification(now)
+        # No program replaces a management key, so the page shows its expiry for all 14 days.
+        is_shown = (
+            self.name == checks.MANAGEMENT_KEY and self.expires_at - now < EXPIRY_WARNING_PERIOD
+        )
+        if not is_notified and not is_shown:
+            return None
+        expiry = f"{self.expires_at.astimezone(UTC):%Y-%m-%d at %H:%M} UTC"
+        summary = f"the {self.name} expires on {expiry}, and rotation then stops"
+        alert = AlertId(f"*{self.name} {expiry}", "expiring", now) if is_notified else None
+        return AccountProblem(ProblemKind.CREDENTIAL_EXPIRING, summary, self.advice, alert)
+
+
+def report_management_key(error: str, now: datetime) -> AccountReport:
+    """Report why OpenRouter rejects the management key. An `error` of "" resolves that alert."""
+    alert = AlertId("*key", "refused", now)
+    summary = f"no key can be changed until this is fixed. {error}"
+    problem = AccountProblem(ProblemKind.MANAGEMENT_KEY_REJECTED, summary, alert=alert)
+    checked = AlertSet(now, resolved_message="OpenRouter accepts the management key again")
+    return AccountReport((problem,) if error else (), {alert.subject: checked})

@@ -45,7 +45,7 @@ from rotator.core.rules.unused_key import check_unused_key
 from rotator.core.spending.byok import check_byok_over_limit
 from rotator.core.spending.exemptions import describe_exemption
 from rotator.core.spending.limits import build_configured_budget, build_served_key_budget
-from rotator.core.spending.thresholds import check_limit_exhausted
+from rotator.core.spending.thresholds import check_limit_exhausted, check_nearly_spent
 from rotator.core.target import AccessState, Target
 
 DEFERRAL_REASONS = frozenset({Reason.CONFLICT, Reason.STOPPING, Reason.CLAIMED})
@@ -351,7 +351,8 @@ def _collect_observed_findings(
         finding.reason is deactivation.why for finding in plan.findings
     ):
         yield Finding(deactivation.why)
-    yield from filter(None, (check_limit_exhausted(snapshot), check_byok_over_limit(snapshot)))
+    limit_finding = check_limit_exhausted(snapshot) or check_nearly_spent(snapshot)
+    yield from filter(None, (limit_finding, check_byok_over_limit(snapshot)))
     yield from check_overdue(snapshot)
     for key_status in retiring:
         yield from check_retiring_key(snapshot, key_status.key, key_status.progress.why)

@@ -7,8 +7,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.keys.model import IssuedKey
 from rotator.core.spending.activity import ActivityReport
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.core.spending.unmanaged import UnmanagedKey, find_unmanaged_keys
@@ -23,7 +22,6 @@ class Spender:
         today: the credits spent today, or None if that is unknown.
         key_hash: an unmanaged key's hash, or None for a target.
         workspace: an unmanaged key's workspace.
-        problem: why an unmanaged key needs attention, as the rest of a sentence about it, or "".
     """
 
     name: str
@@ -31,7 +29,6 @@ class Spender:
     today: float | None
     key_hash: str | None = None
     workspace: str | None = None
-    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +64,7 @@ class AccountSpending:
         if earlier.observed_at.month != self.observed_at.month:
             keys = []
         elif earlier.observed_at.day != self.observed_at.day:
-            keys = [replace(key, today=None, problem="") for key in keys]
+            keys = [replace(key, today=None) for key in keys]
         oldest = earlier if earlier.key_counts.keys() - self.key_counts.keys() else self
         return replace(
             self,
@@ -82,6 +79,7 @@ def summarize_account(
     keys: Collection[IssuedKey],
     usage: UsageSnapshot,
     targets: Collection[str],
+    installation: str,
     workspaces: Collection[str | None] = (),
     *,
     is_complete: bool = True,
@@ -95,20 +93,20 @@ def summarize_account(
         this_month += SpendAmount(spent.credits.monthly or 0.0, spent.byok.monthly or 0.0)
         today_by_target[name] = spent.credits.daily or 0.0
     spending = (key for key in keys if key.credits.monthly or key.byok.monthly)
-    unmanaged = find_unmanaged_keys(spending, usage, targets)
+    unmanaged = find_unmanaged_keys(spending, usage, targets, installation)
     return AccountSpending(
         observed_at=usage.observed_at,
         today=today,
         this_month=this_month,
         today_by_target=today_by_target,
-        unmanaged_keys=tuple(_build_spender(key, usage.observed_at) for key in unmanaged),
+        unmanaged_keys=tuple(map(_build_spender, unmanaged)),
         key_counts=dict.fromkeys(workspaces, 0) | Counter(key.workspace_id for key in keys),
         oldest_listing_at=usage.observed_at,
         is_complete=is_complete,
     )
 
 
-def _build_spender(unmanaged: UnmanagedKey, now: datetime) -> Spender:
+def _build_spender(unmanaged: UnmanagedKey) -> Spender:
     key = unmanaged.key
     byok = key.byok.monthly if key.limit is None else key.byok.get_period_amount(key.limit_reset)
     counts_byok = key.limit is not None and key.include_byok_in_limit
@@ -120,14 +118,4 @@ def _build_spender(unmanaged: UnmanagedKey, now: datetime) -> Spender:
         uncounted_byok=0.0 if counts_byok else byok or 0.0,
         is_exhausted=key.is_limit_exhausted,
     )
-    problem = _describe_problem(key, now)
-    return Spender(key.name, budget, key.credits.daily, key.hash, key.workspace_id, problem)
-
-
-def _describe_problem(key: IssuedKey, now: datetime) -> str:
-    """Return a working key's problem, or "". A key with a marker is its installation's concern."""
-    if find_invalid_reason(key, now) is not None or parse_marker(key.name) is not None:
-        return ""
-    if key.limit and key.is_limit_exhausted:  # A limit of 0 is deliberate.
-        return "has reached its limit, so its paid requests are rejected"
-    return ""
+    return Spender(key.name, budget, key.credits.daily, key.hash, key.workspace_id)

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import NamedTuple
 
 from rotator.core.keys.model import get_limit_period_start
+from rotator.core.model.account_problems import AccountProblem, AccountReport, AlertId, ProblemKind
+from rotator.core.model.alerts import AlertSet
 from rotator.core.spending.usage import ZERO_SPEND, UsageSnapshot
 
+_ADVICE = "buy credits at OpenRouter"
 _LOW_CREDIT_HORIZON = timedelta(days=7)
 _MAX_FORECAST_DAYS = 3650.0
 _DAY = timedelta(days=1)
@@ -128,15 +131,22 @@ class CreditBalance:
             days=min(_MAX_FORECAST_DAYS, self.remaining / self.daily_spend)
         )
 
-    def build_alerts(self) -> dict[str, str]:
-        """Return an alert if credits are exhausted ("ended") or run out within a week ("ends")."""
-        if self.is_exhausted:
-            text = "The account's credits are exhausted, so OpenRouter rejects paid requests: buy credits"
-            return {"ended": text}
+    def report(self) -> AccountReport:
+        """Report credits that are exhausted, or that will run out within a week."""
+        now = self.observed_at
         runs_out_at = self.runs_out_at
-        if runs_out_at is not None and runs_out_at - self.observed_at < _LOW_CREDIT_HORIZON:
-            text = (
-                "The account's credits will run out within a week at the current rate: buy credits"
-            )
-            return {"ends": text}
-        return {}
+        # The forecast has its own subject, because 0.8.0 would resolve it with its lower rate.
+        exhausted = AlertId("*credit", "ended", now)
+        low = AlertId("*credit forecast", "low", now)
+        report = AccountReport(
+            checked=dict.fromkeys((exhausted.subject, low.subject), AlertSet(now))
+        )
+        if runs_out_at is None or runs_out_at - now >= _LOW_CREDIT_HORIZON:
+            return report
+        if self.is_exhausted:
+            summary = "OpenRouter rejects paid requests"
+            problem = AccountProblem(ProblemKind.CREDITS_EXHAUSTED, summary, _ADVICE, exhausted)
+        else:
+            summary = f"at the current rate, they last until {runs_out_at.day} {runs_out_at:%B}"
+            problem = AccountProblem(ProblemKind.CREDITS_LOW, summary, _ADVICE, low)
+        return replace(report, problems=(problem,))

@@ -38,6 +38,10 @@ class KeyRule:
     def covers(self, key: IssuedKey) -> bool:
         return key.hash not in self.exceptions and parse_marker(key.name) is None
 
+    def has_capped(self, key: IssuedKey) -> bool:
+        """Return whether a key is covered, and has the default limit."""
+        return self.covers(key) and (key.limit, key.limit_reset) == (self.limit, self.reset)
+
     def should_disable(self, key: IssuedKey) -> bool:
         return self.disables and bool(key.limit) and is_at_limit(key) and self.covers(key)
 

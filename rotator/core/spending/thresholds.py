@@ -6,7 +6,7 @@ The ledger records the last warning, so that neither a restart nor a cron job re
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from math import inf
 
@@ -19,6 +19,7 @@ from rotator.core.keys.model import (
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding, NeedKeyLookup, Plan, UpdateLedger
+from rotator.core.model.alerts import AlertSeverity
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.exemptions import (
@@ -33,7 +34,13 @@ from rotator.core.spending.limits import (
     has_configured_limit,
 )
 from rotator.core.spending.usage import Allowance
-from rotator.core.target import WARNING_THRESHOLDS_PERCENT, LimitReset
+from rotator.core.target import WARNING_THRESHOLDS_PERCENT, LimitReset, OverLimitAction
+
+NEARLY_SPENT_EFFECT = "OpenRouter rejects a request that could cost more than the rest of the limit"
+NEARLY_SPENT_ADVICE = "lower max_tokens, or raise the limit"
+
+_NEARLY_SPENT_USD = 1.0
+"""What a single long response can cost, such as 65,536 tokens at $15 a million."""
 
 _CLEAR_WARNING = edits.SetFields("warning_over", {"warned": None})
 
@@ -171,6 +178,26 @@ def select_notified_threshold(crossed: int, notify_at: Iterable[int]) -> int:
     return max((share for share in notify_at if share <= crossed), default=0)
 
 
+def is_nearly_spent(remaining: float) -> bool:
+    """Return whether so little of a limit is left that OpenRouter may reject requests already."""
+    return 0 < remaining < _NEARLY_SPENT_USD
+
+
+def describe_threshold(share: int, spent: float, limit: float, label: str) -> str:
+    """Describe the spending against a limit, as the rest of a sentence about the spender.
+
+    Args:
+        share: the threshold that is reached, or 0.
+        label: the limit as it is to be shown.
+    """
+    amounts = f"{format_money(spent)} of {label}"
+    text = f"has spent {share}% of its limit: {amounts}" if share else f"has spent {amounts}"
+    # No threshold follows 90% until the limit is reached, which a stalled key never does.
+    if share == WARNING_THRESHOLDS_PERCENT[-2] or (share < 100 and is_nearly_spent(limit - spent)):
+        text += f". {NEARLY_SPENT_EFFECT}, so requests can fail about $1 early"
+    return text
+
+
 def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
     """Return the warning for the highest threshold that observed spending has reached, if any.
 
@@ -230,12 +257,32 @@ def get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
     return None if _is_warning_outdated(snapshot, warning) else warning
 
 
-def get_notified_warning(snapshot: Snapshot) -> LimitWarning | None:
-    """Return the current warning, lowered to a threshold in the target's `notify_at`, or None."""
+def build_limit_alert(snapshot: Snapshot) -> tuple[str, str, AlertSeverity] | None:
+    """Return the name, text and severity of the current warning, lowered to `notify_at`."""
     if (warning := get_current_warning(snapshot)) is None:
         return None
-    share = select_notified_threshold(warning.share, snapshot.target.key.notify_at)
-    return replace(warning, share=share) if share else None
+    if not (share := select_notified_threshold(warning.share, snapshot.target.key.notify_at)):
+        return None
+    severity = AlertSeverity.THRESHOLD
+    if warning.share == 100:
+        is_disabled = snapshot.target.key.over_limit is OverLimitAction.DISABLE
+        severity = AlertSeverity.DISABLED if is_disabled else AlertSeverity.AT_LIMIT
+    period_start = f" {warning.since:%Y-%m-%d}" if warning.since else ""
+    text = describe_threshold(
+        share, warning.spent, warning.limit, format_exact_money(warning.limit)
+    )
+    return f"limit {share} of {warning.limit:g}{period_start}", text, severity
+
+
+def check_nearly_spent(snapshot: Snapshot) -> Finding | None:
+    """Return a finding, which changes no state, if the served key was seen to be nearly spent."""
+    key = snapshot.find_served_key()
+    if key is None or key.limit is None or not snapshot.target.is_configured:
+        return None
+    if not is_nearly_spent(remaining := compute_budget_usage(snapshot).remaining):
+        return None
+    left = f"Only {format_money(remaining)} is left."
+    return Finding(Reason.LIMIT_NEAR, f"{left} {NEARLY_SPENT_EFFECT}: {NEARLY_SPENT_ADVICE}.")
 
 
 def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:

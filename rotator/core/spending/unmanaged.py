@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
-from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason, get_limit_period_end
+from rotator.core.keys.owner import classify_key
 from rotator.core.spending.limits import count_against_limit
 from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET, Allowance, UsageSnapshot
 
@@ -32,9 +32,9 @@ class UnmanagedKey:
 
 
 def find_unmanaged_keys(
-    keys: Iterable[IssuedKey], usage: UsageSnapshot, targets: Collection[str]
+    keys: Iterable[IssuedKey], usage: UsageSnapshot, targets: Collection[str], installation: str
 ) -> list[UnmanagedKey]:
-    """Return the keys whose spending counts for none of `targets`, the largest spender first.
+    """Return the unmanaged keys according to the usage, the largest spender first.
 
     A removed target's key is included while it works, because that target's row shows no limit.
     """
@@ -42,17 +42,12 @@ def find_unmanaged_keys(
     managed = {*targets, *(usage.attributed_to.get(name, name) for name in targets)}
     unmanaged = []
     for key in keys:
-        target = _find_attributed_target(key, usage)
-        if target is None or (target not in managed and find_invalid_reason(key, now) is None):
-            unmanaged.append(UnmanagedKey(key, _compute_allowance(key, now), target))
+        reading = usage.get_key_usage(key.hash)
+        serving = {reading.target} - {UNMANAGED_KEYS_TARGET} if reading is not None else set()
+        owner = classify_key(key, installation, managed.__contains__, serving=serving)
+        if owner.is_unmanaged and (owner.target is None or find_invalid_reason(key, now) is None):
+            unmanaged.append(UnmanagedKey(key, _compute_allowance(key, now), owner.target))
     return sorted(unmanaged, key=lambda row: (-(row.key.credits.monthly or 0.0), row.key.name))
-
-
-def _find_attributed_target(key: IssuedKey, usage: UsageSnapshot) -> str | None:
-    if (reading := usage.get_key_usage(key.hash)) is not None:
-        return None if reading.target == UNMANAGED_KEYS_TARGET else reading.target
-    marker = parse_marker(key.name)  # The unused key of an unfinished rotation has no reading.
-    return marker.target if marker is not None else None
 
 
 def _compute_allowance(key: IssuedKey, now: datetime) -> Allowance | None:

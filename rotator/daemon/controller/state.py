@@ -9,15 +9,16 @@ from datetime import datetime
 
 from rotator.config import Config
 from rotator.core.formatting import format_target_count
+from rotator.core.model.account_problems import AccountReport, View
 from rotator.core.model.alerts import AlertSet
 from rotator.core.model.health import Attempt
 from rotator.core.spending.account import AccountSpending
 from rotator.core.spending.activity import ActivityReport
 from rotator.core.spending.credit import CreditBalance
-from rotator.core.spending.key_alerts import AnomalyAlert
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.daemon.controller.watchdog import ActivityTracker, ThreadActivity
+from rotator.daemon.monitors import AccountObservation, run_monitors
 from rotator.engine.context import Context
 from rotator.engine.customers.customer_list import CustomerList
 from rotator.engine.observation.key_listing import AccountListing
@@ -81,12 +82,8 @@ class DaemonState:
             (listing and resync jobs).
         activity: the account's last known spending by day and model, or None (activity job).
         activity_error: why the last request for the activity failed, or None (activity job).
-        anomaly_alerts: the targets and keys that spend unusually much (listing and resync jobs).
-        spend_anomalies: the texts of the targets among them, by name, as earlier releases had them.
-        key_alerts: the alerts about unmanaged and exempt keys, by subject (listing and resync jobs;
-            a lost update is repeated by the next listing).
-        key_rule_error, key_rule_alerts: the last pass of the rule for unmanaged keys.
-        disabled_keys: the name of each key that this rule has disabled, and the explanation.
+        monitor_reports: each monitor's latest report, by its name. `record_observation` sets single
+            entries in place, so that no job can undo another job's update.
         customer_lists: the customer lists behind the targets (`Daemon._apply_target_set`).
         awake_seconds: how long the daemon has run while the machine was awake (timer thread). The
             times of the following attributes are on this clock.
@@ -96,7 +93,8 @@ class DaemonState:
         store_attempt: the result of the latest check of the store (liveness job).
         audit_attempt: the same for the audit trail (liveness job).
         has_undelivered_alerts: whether a pending notification reached nobody (notification thread).
-        expiry_alerts: the alerts about rotator's own credentials, by subject (resync job).
+        anomaly_alerts, spend_anomalies, key_alerts, key_rule_error, key_rule_alerts, disabled_keys,
+            expiry_alerts: `monitor_reports` in its released forms, which rotator does not read.
     """
 
     config: Config
@@ -124,7 +122,7 @@ class DaemonState:
     account_spending: AccountSpending | None = field(default=None, kw_only=True)
     activity: ActivityReport | None = field(default=None, kw_only=True)
     activity_error: str | None = field(default=None, kw_only=True)
-    anomaly_alerts: tuple[AnomalyAlert, ...] = field(default=(), kw_only=True)
+    anomaly_alerts: tuple[object, ...] = field(default=(), kw_only=True)
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     key_alerts: Mapping[str, AlertSet] = field(default_factory=dict)
     customer_lists: tuple[CustomerList, ...] = ()
@@ -139,6 +137,7 @@ class DaemonState:
     audit_attempt: Attempt | None = field(default=None, kw_only=True)
     has_undelivered_alerts: bool = field(default=False, kw_only=True)
     expiry_alerts: Mapping[str, AlertSet] = field(default_factory=dict, kw_only=True)
+    monitor_reports: dict[str, AccountReport] = field(default_factory=dict, kw_only=True)
 
     @property
     def store_title(self) -> str:
@@ -178,6 +177,20 @@ class DaemonState:
             and self.startup_error.service == "openrouter"
         )
         return str(self.startup_error) if is_rejected else None
+
+    def report_account(self) -> AccountReport:
+        """Return the account's current problems. This calls no service."""
+        error = self.management_key_error()
+        if (
+            error is None
+            and self.listing_attempt is not None
+            and self.listing_attempt.error is None
+        ):
+            error = ""  # Only a successful listing shows that the management key works.
+        seen = AccountObservation(
+            self.config, self.clock.now(), management_key_error=error, credit=self.credit
+        )
+        return AccountReport.combine((self.monitor_reports | run_monitors(seen)).values())
 
     def paused_until(self) -> datetime | None:
         """Return until when writes are paused after an HTTP 429 from OpenRouter, or None."""
@@ -237,8 +250,8 @@ class DaemonState:
         parts = [format_target_count(len(self.registry.targets()))]
         if pending_count := len(self.registry.pending_requests()):
             parts.append(f"{pending_count} waiting to be rotated on request")
-        if self.management_key_error() is not None:
-            parts.append("all changes are stopped: OpenRouter rejects the management key")
+        problems = self.report_account().select(View.SYSTEMD)
+        parts += dict.fromkeys(problem.kind.title for problem in problems)
         if self.resync_error is not None:
             parts.append("the last resync failed")
         if self.reload_error is not None:

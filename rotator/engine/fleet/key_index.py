@@ -155,6 +155,13 @@ class KeyIndex:
                 if name != excluding and observed_at.get(name, -inf) < since
             )
 
+    def select_unobserved(self, names: Iterable[str]) -> frozenset[str]:
+        """Return those of the names whose targets are configured, and were never observed."""
+        with self._lock:
+            return frozenset(
+                name for name in names if name in self._targets and name not in self._observed_at
+            )
+
     def served_key(self, target: str) -> str | None:
         """Return the hash of the key that a target was last known to serve."""
         with self._lock:

@@ -84,7 +84,7 @@ class RuleEnforcer:
         self._get_rule = get_rule
         self._hold = hold
         self._report = RuleReport(skipped=set(skipped))
-        self._target_keys: set[str] = set()
+        self._target_keys: Mapping[str, str] = {}
         self._rescan_at = -inf
         self._may_forget = False
 

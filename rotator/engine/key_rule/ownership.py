@@ -17,8 +17,8 @@ class UnknownOwnersError(RotatorError):
         super().__init__(f"cannot tell which keys belong to targets: {cause}")
 
 
-def find_target_keys(context: Context) -> set[str]:
-    """Return the hashes in all ledgers and targets' secrets, also those of other configurations.
+def find_target_keys(context: Context) -> dict[str, str]:
+    """Return the target of each hash in a ledger or a secret, also of other configurations.
 
     Raises:
         UnknownOwnersError: anything could not be read.
@@ -26,14 +26,14 @@ def find_target_keys(context: Context) -> set[str]:
     if not context.fleet.index.is_complete:
         raise UnknownOwnersError("a target or a customer list is unreadable: run `rotator check`")
     try:
-        hashes: set[str] = set()
+        owners: dict[str, str] = {}
         for name in _list_ledgers(context):
-            hashes |= _read_ledger_keys(context, name)
+            owners |= dict.fromkeys(_read_ledger_keys(context, name), name)
         for target in context.fleet.index.all_targets():
-            hashes |= _read_secret_keys(context, target.secret)
+            owners |= dict.fromkeys(_read_secret_keys(context, target.secret), target.name)
     except ServiceError as error:
         raise UnknownOwnersError(str(error)) from None
-    return hashes
+    return owners
 
 
 def _list_ledgers(context: Context) -> list[str]:

@@ -7,10 +7,11 @@ from dataclasses import replace
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
-from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
+from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole, classify_key
 from rotator.core.planner.emergency import is_ledger_stale
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
+from rotator.engine.observation.known_files import read_optional_record
 from rotator.engine.observation.observe import observe_with_value
 from rotator.engine.observation.peer_ledgers import scan_peer_ledgers, select_possible_peers
 from rotator.errors import ServiceError
@@ -101,3 +102,41 @@ def add_unconfigured_owners(context: Context, owners: KeyOwners) -> KeyOwners:
         for key_hash, name in context.fleet.index.list_unconfigured_keys().items()
     }
     return replace(owners, known={**left_behind, **owners.known})
+
+
+def find_indexed_owner(context: Context, key: IssuedKey, kept_by: Collection[str] = ()) -> KeyOwner:
+    """Return a key's owner from what this process has read already, without a request.
+
+    Args:
+        kept_by: the removed targets whose ledgers have the key, but do not retire it.
+    """
+    index = context.fleet.index
+    serving = index.other_targets_serving(key.hash, "")
+    usage = context.fleet.usage.latest
+    if not serving and usage is not None and (reading := usage.get_key_usage(key.hash)):
+        # A command does not observe the customers of a large group, whose keys may lack a marker.
+        serving = index.select_unobserved([reading.target])
+    entries = index.peer_entries("", [key.hash]).get(key.hash, ())
+    return classify_key(
+        key,
+        context.identity.installation,
+        index.find_target,
+        serving=serving,
+        retiring={entry.target.name for entry in entries}.difference(kept_by),
+        former=index.targets_listing_key(key.hash),
+    )
+
+
+def is_unmanaged(context: Context, key: IssuedKey) -> bool:
+    """Return whether a key is known to be unmanaged. A change of the key needs fresh reads."""
+    index = context.fleet.index
+    try:
+        kept_by = [
+            entry.target.name
+            for entry in index.peer_entries("", [key.hash]).get(key.hash, ())
+            if index.find_target(entry.target.name) is None
+            if key.hash in read_optional_record(context, entry.target).kept
+        ]
+    except ServiceError:
+        return False
+    return find_indexed_owner(context, key, kept_by).is_unmanaged

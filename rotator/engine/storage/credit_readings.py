@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -30,6 +31,13 @@ def _encode(readings: Sequence[CreditReading]) -> dict[str, Any]:
 
 
 _DOCUMENT = StoredDocument(spend_document_name("credit"), "spending", _decode, _encode)
+
+
+def read_credit_readings(context: Context) -> Sequence[CreditReading]:
+    """Return the stored readings, or none if they cannot be read."""
+    with suppress(ServiceError):
+        return _DOCUMENT.read(context.ledgers)
+    return ()
 
 
 def record_credit_reading(context: Context, current: CreditReading) -> Sequence[CreditReading]:

@@ -11,8 +11,8 @@ from math import inf
 
 from rotator.config import Config, parse
 from rotator.config.toml_edit import append_element, remove_table, set_value
-from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.keys.owner import KeyRole, classify_key
 from rotator.core.spending.key_rule import NO_RECORD, KeyRule, KeyState, RuleStep, preview_steps
 from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
 from rotator.engine.key_rule.ownership import find_target_keys
@@ -35,6 +35,11 @@ from rotator.wiring.mode import Mode
 from rotator.wiring.removed_limits import RuleReader
 
 _TABLE = "unmanaged_keys"
+
+_SKIPPED_OWNERS = {
+    KeyRole.LEFT_BEHIND: "of a removed target or another configuration",
+    KeyRole.OF_ANOTHER: "of another installation",
+}
 
 _MAX_PASSES = 5
 """A daemon starts on the same keys as soon as the file has the rule, and claims each briefly."""
@@ -167,10 +172,14 @@ def _preview(runtime: Runtime, rule: KeyRule, keys: dict[str, IssuedKey]) -> Rul
     preview = RulePreview(rule, [], {})
     for key in sorted(keys.values(), key=lambda key: (-(key.credits.monthly or 0.0), key.name)):
         record = records.get(key.hash, NO_RECORD)
-        if parse_marker(key.name) is not None:
-            reason = "created by rotator"
-        elif key.hash in target_keys:
-            reason = "used by a target"
+        owner = classify_key(
+            key,
+            context.identity.installation,
+            context.fleet.index.find_target,
+            serving=[target_keys[key.hash]] if key.hash in target_keys else (),
+        )
+        if owner.role is not KeyRole.UNKNOWN:
+            reason = _SKIPPED_OWNERS.get(owner.role, "used by a target")
         elif steps := preview_steps(rule, key, record, now):
             preview.steps.extend(steps)
             continue

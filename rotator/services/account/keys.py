@@ -13,12 +13,11 @@ from rotator.core.formatting import (
     find_closest_match,
     format_names,
     pluralize,
-    quote_untrusted,
     short_hash,
 )
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, KeyLimit, get_limit_period_start
+from rotator.core.keys.model import IssuedKey, KeyLimit, get_limit_period_start, label_key
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.core.spending.key_rule import KeyRule, KeyState, explain_disabled, is_at_limit
 from rotator.core.target import LimitReset
@@ -421,7 +420,7 @@ def select_entry(
 
 def _format_keys(entries: Iterable[KeyListEntry]) -> str:
     keys = (entry.key for entry in entries)
-    return format_names([f"{short_hash(key.hash)} {quote_untrusted(key.name)}" for key in keys])
+    return format_names([label_key(key) for key in keys])
 
 
 def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:

@@ -241,7 +241,9 @@ def _compute_current_month(
     is_whole_account = not request.names and request.grouping == "target"
     if not (is_whole_account and runtime.config.openrouter.warn_unmanaged_keys):
         return report
-    key_rows = find_unmanaged_keys(keys.values(), usage, [target.name for target in targets])
+    key_rows = find_unmanaged_keys(
+        keys.values(), usage, [target.name for target in targets], context.identity.installation
+    )
     return replace(
         report, unmanaged_keys=[row for row in key_rows if request.includes_share(row.limit_share)]
     )

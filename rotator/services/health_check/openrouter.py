@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 
 from rotator.config import Config
 from rotator.core.formatting import format_age, format_money
 from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model import checks
+from rotator.core.model.account_problems import View
 from rotator.core.model.credential_expiry import EXPIRY_WARNING_PERIOD
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
 from rotator.engine.observation.key_listing import AccountListing
@@ -58,25 +61,25 @@ def _evaluate_management_key(name: str, key_info: KeySelfInfo, now: datetime) ->
     return CheckResult(name, True, detail, hint, warning=expires_soon)
 
 
-def check_credit(runtime: Runtime) -> Iterator[CheckResult]:
-    """Check that the account's credits are not exhausted.
-
-    Yields a warning if the balance cannot be read, and nothing if the account has never bought
-    credits. Exhausted credits are a failure, and any other balance is a passing result.
-    """
+def check_credit(runtime: Runtime, *, is_store_usable: bool) -> Iterator[CheckResult]:
+    """Report the account's credits, or a warning if they cannot be read."""
+    context = None
+    if is_store_usable:
+        with suppress(ServiceError):  # The check of the targets reports the error.
+            context = runtime.context()
     try:
-        credit = read_credit(runtime.issuer, runtime.clock)
+        credit = read_credit(runtime.issuer, runtime.clock, context)
     except ServiceError as error:
         hint = "give the management key permission to read credits to enable this check"
         yield CheckResult("credit", True, f"not checked: {error.summary}", hint, warning=True)
         return
     if credit is None:
         return  # the account has never bought credits
-    if credit.is_exhausted:
-        detail = "the account's credits are exhausted, so OpenRouter rejects paid requests"
-        yield CheckResult("credit", False, detail, "buy credits at OpenRouter", attention=True)
-    else:
-        yield CheckResult("credit", True, f"{format_money(credit.remaining)} left")
+    result = CheckResult("credit", True, f"{format_money(credit.remaining)} left")
+    for problem in credit.report().select(View.CHECK):
+        found = CheckResult.from_problem(result.name, problem)
+        result = replace(found, detail=f"{result.detail}. {found.detail}") if found.ok else found
+    yield result
 
 
 def check_drain_evidence(config: Config, listing: AccountListing) -> Iterator[CheckResult]:

@@ -8,6 +8,8 @@ from datetime import datetime
 
 from rotator.core.formatting import format_age
 from rotator.core.model import checks
+from rotator.core.model.account_problems import AccountProblem
+from rotator.core.model.alerts import AlertSeverity
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.errors import VAULT, RejectedError, ServiceError, UnauthorizedError
 
@@ -23,6 +25,7 @@ class CheckResult:
         hint: the next step, or "".
         warning: whether the check passed, but found something that may be unintended.
         attention: whether the operator has to act, although rotator is set up correctly.
+        note: whether the result is not simply good, but must not make `--strict` fail.
     """
 
     name: str
@@ -31,6 +34,26 @@ class CheckResult:
     hint: str = ""
     warning: bool = False
     attention: bool = False
+    note: bool = False
+
+    @classmethod
+    def from_problem(cls, name: str, problem: AccountProblem) -> CheckResult:
+        """Return a failure if the problem blocks all requests, and otherwise a note."""
+        is_blocking = problem.kind.severity is AlertSeverity.BLOCKING
+        return cls(
+            name,
+            not is_blocking,
+            problem.sentence,
+            problem.advice,
+            attention=is_blocking,
+            note=True,
+        )
+
+    @property
+    def label(self) -> str:
+        if not self.ok:
+            return "FAIL"
+        return "warn" if self.warning else "note" if self.note else "ok"
 
 
 def suggest_fix(error: ServiceError, setting: str = "the setting") -> str:

@@ -25,7 +25,12 @@ from rotator.core.model.expiry import find_legacy_access_end, format_end_access_
 from rotator.core.planner.key_problems import find_key_problem
 from rotator.core.planner.status import count_customers
 from rotator.core.reasons import Reason, TargetState
-from rotator.core.spending.thresholds import compute_budget_usage
+from rotator.core.spending.thresholds import (
+    NEARLY_SPENT_ADVICE,
+    NEARLY_SPENT_EFFECT,
+    compute_budget_usage,
+    is_nearly_spent,
+)
 from rotator.core.target import AccessState
 from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import observe_targets_with_listing
@@ -38,8 +43,6 @@ from rotator.services.status.report import StatusReport, StatusRow
 
 _MAX_PROBED_WORKSPACES = 10
 _MAX_ACCOUNT_PROBES = 3
-_LOW_BUDGET_USD = 1.0
-"""A smaller remaining budget gets a warning, because a single long completion can cost more."""
 _CHECK_NAME = "served keys"
 _INTENTIONAL_REJECTION_LABELS = {
     TargetState.SUSPENDED: "suspended",
@@ -284,8 +287,8 @@ def _check_named_targets(
                 else f"{format_money(usage.remaining)} left to spend"
             )
             hint = ""
-            if usage.remaining < _LOW_BUDGET_USD:
-                hint = "OpenRouter rejects a request that could cost more: lower max_tokens, or raise the limit"
+            if is_nearly_spent(usage.remaining):
+                hint = f"{NEARLY_SPENT_EFFECT}: {NEARLY_SPENT_ADVICE}"
             detail = f"{name}: its key is enabled, with {remaining}"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=bool(hint))
 

@@ -11,6 +11,7 @@ from rotator.config import Config
 from rotator.core.formatting import pluralize
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.model import checks
+from rotator.core.model.account_problems import View
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import ServiceError
 from rotator.services.common.connection import Caller, open_runtime
@@ -34,6 +35,7 @@ from rotator.services.health_check.state import (
     find_operator_question,
 )
 from rotator.services.health_check.vault import VaultChecks
+from rotator.services.status.account import find_account_problems
 from rotator.services.status.query import build_check_report
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
@@ -123,7 +125,7 @@ def _run_online_checks(
     key_result, openrouter_time = check_management_key(runtime)
     results.append(key_result)
     if key_result.ok:
-        results += check_credit(runtime)
+        results += check_credit(runtime, is_store_usable=store_usable)
     if store_usable:
         results += [
             _check_clocks(runtime, store, openrouter_time),
@@ -180,6 +182,9 @@ def _check_targets(
             yield CheckResult("customers", True, problem.cause, problem.advice, warning=True)
         primary_groups = [group.name for group in runtime.config.groups if group.is_primary]
         yield from check_served_keys(runtime.context(), report, named_rows, primary_groups)
+        account = find_account_problems(runtime.context(), runtime.config, report)
+        for found in account.select(View.CHECK):
+            yield CheckResult.from_problem(found.kind.title, found)
     except ServiceError as error:
         yield CheckResult(
             "served keys",

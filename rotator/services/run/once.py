@@ -7,20 +7,20 @@ from dataclasses import dataclass, field, replace
 
 from rotator.config import Config
 from rotator.core.ledger.model import FailureRecord
+from rotator.core.model.account_problems import View
 from rotator.core.model.actions import Action, summarize_actions
+from rotator.core.model.credential_expiry import ExpiringCredential
 from rotator.core.model.health import Attempt, assess_health
 from rotator.core.planner.status import TargetStatus
-from rotator.core.spending.key_alerts import build_anomaly_alerts
-from rotator.daemon.expiry_alerts import collect_expiry_alerts
-from rotator.daemon.key_rule import RULE_FAILURE, collect_rule_alerts
+from rotator.daemon.credentials import look_up_credentials
+from rotator.daemon.monitors import AccountObservation, report_account
 from rotator.daemon.notifications import notify_operator_action_required, notify_run_result
 from rotator.daemon.once import run_once
-from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
 from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
-from rotator.engine.spend_monitor import collect_key_alerts, poll_credit
+from rotator.engine.spend_monitor import poll_credit
 from rotator.engine.storage.catalog import refresh_stored_documents
 from rotator.engine.storage.liveness import write_liveness
 from rotator.errors import (
@@ -171,58 +171,50 @@ def _reconcile_and_notify(
     credit = None
     with suppress(ServiceError):
         credit = poll_credit(context)
-    snapshots = [report.snapshot for report in run.reports.values() if report.snapshot]
-    unmanaged = config.openrouter.warn_unmanaged_keys
-    key_rule = RuleReport()
-    anomalies = []
+    key_rule = None
+    read_rule = RuleReader(config).read
     if run.account is not None:
-        key_rule = RuleEnforcer(context, RuleReader(config).read).run(
+        key_rule = RuleEnforcer(context, read_rule).run(
             run.account.keys, is_resync=True, seconds=_KEY_RULE_SECONDS
         )
-        anomalies = poll_spend_anomalies(context, snapshots, run.account, unmanaged=unmanaged)
     liveness = write_liveness(
         context, rules_digest=config.rules, is_daemon=False, is_unattended=not caller.has_terminal
     )
     now = context.clock.now().timestamp()
-    is_key_rejected = context.rate_limiter.blocked_reason() is not None
+    key_error = context.rate_limiter.blocked_reason()
+    is_key_rejected = key_error is not None
     listing = None if run.stopped else Attempt(now, run.listing_failed, is_key_rejected)
     evidence = replace(liveness.to_evidence(now), listing=listing)
+    has_listed = run.account is not None
+    seen = AccountObservation(
+        config,
+        context.clock.now(),
+        context,
+        management_key_error=key_error or ("" if has_listed else None),
+        credit=credit,
+        credentials=_look_up_credentials(runtime, context) if has_listed else None,
+        listing=run.account,
+        snapshots=[report.snapshot for report in run.reports.values() if report.snapshot],
+        rule=read_rule(),
+        rule_report=key_rule,
+    )
+    account = report_account(seen)
     if runtime.notifier is not None:
-        key_alerts = None
-        if run.account is not None:
-            key_alerts = collect_key_alerts(
-                context,
-                snapshots,
-                run.account,
-                unmanaged=unmanaged,
-                notify_at=config.openrouter.notify_at,
-                rule=config.key_rule,
-            )
-            key_alerts |= collect_rule_alerts(context, key_rule)
-            key_alerts |= build_anomaly_alerts(anomalies, run.account.started_at)
-            key_expires_at = None
-            with suppress(ServiceError):
-                key_expires_at = context.issuer.whoami_management().expires_at
-            key_alerts |= collect_expiry_alerts(runtime, context, key_expires_at)
         is_delivered = notify_run_result(
             runtime.notifier,
             context,
             run.reports | run.others,
             roster_warnings,
-            credit,
+            credit=None,
             runaways={},
             store_title=config.backend.kind.title,
-            key_alerts=key_alerts,
             evidence=evidence,
             configuration_id=identify_configuration(config),
             alert_file=locate_alert_file(config),
+            account=account,
         )
         evidence = replace(evidence, has_undelivered_alerts=not is_delivered)
     refresh_stored_documents(context, config.groups)
-    credit_warnings = (
-        credit.build_alerts().values() if credit is not None and credit.is_exhausted else ()
-    )
-    rule_warnings = [f"{RULE_FAILURE}: {key_rule.error}"] if key_rule.error else []
     return SingleRunResult(
         targets=tuple(
             _summarize(run.reports[target.name]) for target in targets if target.name in run.reports
@@ -232,14 +224,23 @@ def _reconcile_and_notify(
             for _, report in sorted(run.others.items())
             if summarize_actions(report.executed_actions) or report.status.blocked_findings
         ),
-        warnings=(*roster_warnings, *credit_warnings, *rule_warnings),
-        key_rule=key_rule,
+        warnings=(*roster_warnings, *(problem.text for problem in account.select(View.RUN))),
+        key_rule=key_rule or RuleReport(),
         listing_error=run.listing_failed,
         interrupted=run.stopped,
         management_key_rejected=is_key_rejected,
         pending_rotations=run.pending_rotations,
         can_work=assess_health(evidence).can_work,
     )
+
+
+def _look_up_credentials(runtime: Runtime, context: Context) -> list[ExpiringCredential]:
+    """Return the credentials that expire. A single run shows them only in a notification."""
+    key_expires_at = None
+    if runtime.notifier is not None:
+        with suppress(ServiceError):
+            key_expires_at = context.issuer.whoami_management().expires_at
+    return list(look_up_credentials(runtime, context, key_expires_at))
 
 
 def _summarize(report: ReconcileReport) -> ReconciledTarget:

@@ -7,11 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from rotator.config import Config
+from rotator.core.model.account_problems import View
 from rotator.core.model.actions import UpdateLedger
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import Target
-from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
 from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.engine.observation.peer_ledgers import select_possible_peers
@@ -20,7 +20,6 @@ from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.alert_record import find_undelivered_alert
 from rotator.engine.storage.incidents import read_incidents
 from rotator.engine.storage.liveness import read_last_run
-from rotator.engine.storage.usage_reports import load_usage
 from rotator.engine.storage.write_quota import check_write_quota
 from rotator.errors import ServiceError
 from rotator.services.common.connection import Caller, open_runtime
@@ -30,6 +29,7 @@ from rotator.services.common.selection import (
     validate_target_names,
 )
 from rotator.services.common.unaccounted_keys import search_unaccounted_keys
+from rotator.services.status.account import add_unmanaged_keys, find_account_problems
 from rotator.services.status.customers import (
     find_customer_settings,
     has_few_customers,
@@ -37,7 +37,6 @@ from rotator.services.status.customers import (
 )
 from rotator.services.status.observation import check_targets, observe_targets, preview_targets
 from rotator.services.status.report import StatusReport, StatusRow, get_sort_key
-from rotator.services.status.unmanaged_keys import add_unmanaged_keys
 from rotator.wiring import Runtime
 from rotator.wiring.alert_records import identify_configuration
 from rotator.wiring.mode import Mode
@@ -101,11 +100,16 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
                     runtime.ledgers, identify_configuration(config)
                 )
                 status = replace(status, undelivered_alert=undelivered)
-        if not names:
-            status = _add_account_warnings(runtime.context(), status)
+        context = runtime.context()
+        if not (names or status.attachment_error) and (
+            problem := describe_missing_permissions(context)
+        ):
+            status = replace(status, attachment_error=str(problem))
         if status.openrouter_error is None:
             with suppress(ServiceError):  # the management key may lack this permission
-                status = replace(status, credit=read_credit(runtime.issuer, runtime.clock))
+                status = replace(status, credit=read_credit(runtime.issuer, runtime.clock, context))
+        problems = find_account_problems(context, config, status).select(View.STATUS)
+        status = replace(status, problems=problems)
     if names or request.all_customers:
         return status
     configured = {target.name for target in config.targets}
@@ -129,22 +133,6 @@ def _add_stopped_schedule(config: Config, status: StatusReport) -> StatusReport:
 
     problem = find_stopped_schedule(config.source, status.last_run[0], late_targets, status.now)
     return replace(status, stopped_schedule=problem)
-
-
-def _add_account_warnings(context: Context, status: StatusReport) -> StatusReport:
-    """Add missing guardrail permissions and spend anomalies to the status of all targets.
-
-    Returns a new report. If the usage cannot be read, the anomalies are silently left out.
-    """
-    if not status.attachment_error and (problem := describe_missing_permissions(context)):
-        status = replace(status, attachment_error=str(problem))
-    with suppress(ServiceError):
-        if status.listing is not None and load_usage(context) is not None:
-            alerts = poll_spend_anomalies(
-                context, (), status.listing, unmanaged=False, may_write=False
-            )
-            status = replace(status, spend_anomalies={alert.name: alert.text for alert in alerts})
-    return status
 
 
 def _is_noteworthy(row: StatusRow) -> bool:
@@ -191,8 +179,9 @@ def _build_status_report(
     if names:
         return replace(report, customer_settings=find_customer_settings(runtime, names))
     report = summarize_customers(runtime, context, report, warn, observes_all=observes_all)
-    report = add_unmanaged_keys(context, config, report, preview=request.preview)
-    return report if request.preview else _add_unconfigured_targets(context, config, report)
+    if not request.preview:
+        report = _add_unconfigured_targets(context, config, report)
+    return add_unmanaged_keys(context, config, report, preview=request.preview)
 
 
 def _add_unconfigured_targets(

@@ -8,8 +8,8 @@ from datetime import datetime
 
 from rotator.core.customers.settings import Customer
 from rotator.core.keys.attachments import Attachment
-from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.unaccounted import UnaccountedReport
+from rotator.core.model.account_problems import AccountProblem
 from rotator.core.model.actions import Plan
 from rotator.core.model.incidents import Incident
 from rotator.core.model.liveness import LastRun, RunDescription
@@ -18,6 +18,7 @@ from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.credit import CreditBalance
 from rotator.core.spending.key_rule import RuleStep
 from rotator.core.target import AccessState, Target
+from rotator.engine.key_rule.enforcer import RuleReport
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import Problem, ServiceError
 from rotator.services.customers.group_summary import GroupSummary
@@ -98,7 +99,6 @@ class StatusReport:
         credit: the account's credit balance, or None if the account has never bought credits or
             the lookup failed.
         attachment_error: why the keys' attachments are unknown, or None.
-        spend_anomalies: by target name, a message about unusually high spending.
         customers_at_limit: customers who have no row and have reached their spending limit.
         incidents: the recent problems that rotator has repaired, the oldest first.
         named_rows: the rows of the named targets. In `check`, `rows` may lack named customers.
@@ -107,9 +107,9 @@ class StatusReport:
             schedule has stopped, or None.
         unaccounted: in `status`, the keys near a target that rotator does not manage.
         undelivered_alert: in `status`, a warning that a notification has reached nobody, or None.
-        unmanaged_count: in `status`, the number of unmanaged keys, if they were checked.
-        stopped_keys: those of them that a limit has stopped, each with the explanation.
-        rule_steps: in `plan`, the pending changes of unmanaged keys.
+        problems: the account's problems, the most severe first.
+        unmanaged: the unmanaged keys if all workspaces were checked, and in `plan` their pending
+            changes.
         unmanaged_error: why the unmanaged keys could not be checked, or None.
     """
 
@@ -126,7 +126,6 @@ class StatusReport:
     last_run: tuple[LastRun | None, RunDescription] | None = None
     credit: CreditBalance | None = None
     attachment_error: str | None = None
-    spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     customers_at_limit: tuple[str, ...] = ()
     incidents: tuple[Incident, ...] = ()
     named_rows: tuple[StatusRow, ...] = ()
@@ -134,10 +133,13 @@ class StatusReport:
     stopped_schedule: Problem | None = None
     unaccounted: UnaccountedReport = field(default_factory=UnaccountedReport, kw_only=True)
     undelivered_alert: Problem | None = field(default=None, kw_only=True)
-    unmanaged_count: int = field(default=0, kw_only=True)
-    stopped_keys: Sequence[tuple[IssuedKey, str]] = field(default=(), kw_only=True)
-    rule_steps: Sequence[RuleStep] = field(default=(), kw_only=True)
+    problems: Sequence[AccountProblem] = field(default=(), kw_only=True)
+    unmanaged: RuleReport | None = field(default=None, kw_only=True)
     unmanaged_error: str | None = field(default=None, kw_only=True)
+
+    @property
+    def rule_steps(self) -> Sequence[RuleStep]:
+        return self.unmanaged.steps if self.unmanaged is not None else ()
 
     def throttled_until(self) -> datetime | None:
         """Return when the last target that got an HTTP 429 will retry, or None if none waits."""

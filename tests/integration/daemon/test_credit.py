@@ -42,7 +42,7 @@ def poll_after_spending(harness, byok=0.0):
     spent = SpendingReading(at, SpendCounters(*[80.0] * 4), SpendCounters(*[byok] * 4))
     harness.context.fleet.usage.store(UsageSnapshot(at, {harness.targets[0].name: spent}))
     polls = [poll_spend_anomalies(harness.context, (), listing, unmanaged=False) for _ in range(2)]
-    return [alert.text for alert in polls[-1]]
+    return [problem.add_advice(problem.summary) for problem in polls[-1]]
 
 
 @pytest.mark.parametrize("name", ["app", "shop/acme"])
@@ -100,15 +100,18 @@ def test_low_credits_are_audited_once_and_exhausted_credits_again() -> None:
         credit = poll_credit(harness.context)
         assert credit is not None
         notifications.append(
-            (list(credit.build_alerts()), len(harness.trail.events(AccountCredit.name)))
+            (
+                [found.alert.name for found in credit.report().problems],
+                len(harness.trail.events(AccountCredit.name)),
+            )
         )
     assert notifications == [
-        (["ends"], 1),
-        (["ends"], 1),
+        (["low"], 1),
+        (["low"], 1),
         (["ended"], 2),
         (["ended"], 2),
         ([], 2),
-        (["ends"], 3),
+        (["low"], 3),
     ]
     harness.account.credit = None
     assert poll_credit(harness.context) is None

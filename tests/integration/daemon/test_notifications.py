@@ -16,7 +16,7 @@ from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.alerts import AlertSet, build_target_alerts
 from rotator.core.model.snapshot import ObservedLedger
 from rotator.core.reasons import Reason, Severity
-from rotator.core.spending.thresholds import get_current_warning
+from rotator.core.spending.thresholds import build_limit_alert, get_current_warning
 from rotator.core.target import HookEvent, KeySettings
 from rotator.daemon.alert_dispatcher import AlertDispatcher
 from rotator.daemon.alerts import collect_audit_alerts, collect_target_alerts
@@ -408,11 +408,10 @@ def test_many_alerts_are_summarized(context: Context, receiver: Receiver) -> Non
 def test_a_limit_warning_is_keyed_by_its_period_and_its_limit() -> None:
     month = datetime(2026, 6, 1, tzinfo=UTC)
     warned = LimitWarning(90, 45.1, 50.0, "monthly", month)
-    warning = "has spent 90% of its limit: $45.10 of $50"
-    assert dict(build_target_alerts((), None, warned, NOW, "")) == {
-        "limit 90 of 50 2026-06-01": warning
-    }
     observed = snapshot(ledger(warned=warned), target=target(key=KeySettings(limit=50.0)))
+    name, text, _ = build_limit_alert(observed)
+    assert name == "limit 90 of 50 2026-06-01"
+    assert text.startswith("has spent 90% of its limit: $45.10 of $50")
     assert get_current_warning(observed) == warned
     assert (
         get_current_warning(replace(observed, target=target(key=KeySettings(limit=60.0)))) is None
@@ -423,13 +422,11 @@ def test_a_limit_warning_is_keyed_by_its_period_and_its_limit() -> None:
 
 def test_a_failure_becomes_an_alert_after_an_hour() -> None:
     failure = replace(FAILURE, since=NOW - HOUR)
-    assert not dict(build_target_alerts((), failure, None, NOW, ""))
+    assert not dict(build_target_alerts((), failure, NOW, ""))
     safe = "The served key keeps working."
-    assert safe in dict(build_target_alerts((), failure, None, NOW + MINUTE, safe))["failing"]
+    assert safe in dict(build_target_alerts((), failure, NOW + MINUTE, safe))["failing"]
     failure = replace(failure, reason=Reason.HOOK_FAILED, detail="exit code 1: no such app.")
-    assert (
-        "no such app" in dict(build_target_alerts((), failure, None, NOW + MINUTE, ""))["failing"]
-    )
+    assert "no such app" in dict(build_target_alerts((), failure, NOW + MINUTE, ""))["failing"]
 
 
 def unexpected_context() -> Context:

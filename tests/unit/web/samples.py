@@ -20,6 +20,7 @@ from rotator.core.ledger.model import (
     ServedKey,
 )
 from rotator.core.model.actions import Finding, Plan
+from rotator.core.model.credential_expiry import ExpiringCredential
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.store_kind import VAULT_STORE
@@ -27,6 +28,8 @@ from rotator.core.target import SecretRef, Target
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.daemon.controller.watchdog import ActivityTracker, ThreadActivity
+from rotator.daemon.monitor_results import record_observation
+from rotator.daemon.monitors import AccountObservation
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
 from rotator.engine.rate_limiter import RateLimiter
@@ -125,6 +128,9 @@ class Sample:
         )
         for name, value in overrides.items():
             setattr(state, name, value)
+        if state.key_expires_at is not None:
+            key = ExpiringCredential("management key", None, state.key_expires_at, "replace it")
+            record_observation(state, AccountObservation(config, clock.now(), credentials=[key]))
         return state
 
     def add(self, snapshot: Snapshot, at: datetime = NOW) -> None:

@@ -250,7 +250,7 @@ def test_process_wide_problems_are_shown_first(clock: FakeClock) -> None:
         "A thread is stuck billing-api:",
         "The configuration file is not ",
         "The last resync failed Orphane",
-        "The management key expires in ",
+        "One of rotator's credentials w",
     ]
 
 

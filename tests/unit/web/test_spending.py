@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from rotator.core.keys.model import IssuedKey
+from rotator.core.model.account_problems import AccountProblem, AccountReport, ProblemKind
 from rotator.core.model.health import Attempt
 from rotator.core.spending.account import Spender
 from rotator.core.spending.activity import ActivityRow, build_activity_report, list_activity_days
@@ -39,10 +41,17 @@ def report_of(amounts_by_model):
     return build_activity_report(rows, NOW)
 
 
-def with_keys(keys, **more):
+def with_keys(keys, kind=None, **more):
+    """Return a state with these unmanaged keys, each of which has a problem of this kind."""
     state = spending_state()
     account = replace(state["account_spending"], unmanaged_keys=tuple(keys))
-    return state | {"account_spending": account} | more
+    problems = tuple(
+        AccountProblem(kind, "is odd", key=IssuedKey(key.key_hash, key.name, disabled=False))
+        for key in keys
+        if kind is not None
+    )
+    reports = {"sample": AccountReport(problems)}
+    return state | {"account_spending": account, "monitor_reports": reports} | more
 
 
 @pytest.mark.parametrize(("now", "start"), [(NOW, "6 Jun"), (NOW - 9 * DAY, "28 May")])
@@ -50,7 +59,7 @@ def test_the_page_shows_the_runaway_key_its_first_day_and_its_model(now, start):
     page = render(spending_state(now=now))
     assert page.one("h1").text == "Monitoring 30 keys"
     assert "fine" in page.one("section", "verdict").classes
-    assert "“support-bot” has reached its limit" in page.one("section", "notice").text
+    assert "“support-bot” has reached its limit" in page.all("section", "notice")[0].text
     assert page.all("li", "spender")[0].text.startswith(RUNAWAY_KEY)
     assert f"by {RUNAWAY_KEY}" in page.one("dl", "figures").text
     assert page.one("p", "surge").text.startswith(RUNAWAY_MODEL)
@@ -63,6 +72,12 @@ def test_a_runaway_stands_out_although_another_key_leads_the_month():
     assert RUNAWAY_KEY not in leader.text
     assert runaway.text.startswith(RUNAWAY_KEY)
     assert page.one("span", "badge").text in runaway.text
+
+
+def test_a_key_without_an_open_alert_is_not_marked_as_far_above_its_average():
+    monday = Spender("helpdesk", BudgetUsage(30), 30, "f" * 64)
+    assert "far above" not in render(with_keys([monday])).source
+    assert "far above" in render(with_keys([monday], ProblemKind.UNUSUAL_SPENDING)).source
 
 
 def test_a_jump_that_is_too_small_to_see_in_the_chart_is_not_pointed_out():
@@ -141,8 +156,11 @@ def test_the_bars_stay_inside_the_plot(amount):
 
 def test_names_of_keys_and_models_stay_text():
     name = '"></title><script>`rotator uninstall`'
-    key = Spender(f"sk-or-v1-{'a' * 64} {name}", BudgetUsage(1), 1, "0" * 64, problem="is odd")
-    page = render(with_keys([key], activity=report_of({name: [1] * 29 + [99]})), "table=1")
+    key = Spender(f"sk-or-v1-{'a' * 64} {name}", BudgetUsage(1), 1, "0" * 64)
+    page = render(
+        with_keys([key], ProblemKind.UNUSUAL_SPENDING, activity=report_of({name: [1] * 29 + [99]})),
+        "table=1",
+    )
     assert not page.all("script")
     assert "rotator uninstall" not in [code.text for code in page.all("code")]
     assert page.one("span", "name").text == f"sk-or-*** {name}"
@@ -150,11 +168,11 @@ def test_names_of_keys_and_models_stay_text():
 
 
 def test_a_large_account_has_a_small_page_that_shows_a_runaway_on_its_first_day():
-    usual = Spender("<" * 256, BudgetUsage(500, 500, 500, "monthly"), 20, problem="is at its limit")
+    usual = Spender("<" * 256, BudgetUsage(500, 500, 500, "monthly"), 20)
     keys = [replace(usual, key_hash=f"{number:064}") for number in range(10_000)]
     keys.append(Spender("runaway", BudgetUsage(90), 90, "f" * 64))
     activity = report_of({f"{number:<<256}": [1] * 30 for number in range(100)})
-    page = render(with_keys(keys, activity=activity), "table=1")
+    page = render(with_keys(keys, ProblemKind.KEY_AT_LIMIT, activity=activity), "table=1")
     assert len(page.source.encode()) < 200_000
     assert page.all("li", "spender")[-1].text.startswith("runaway")
 

@@ -228,7 +228,8 @@ def test_only_the_chosen_thresholds_notify_even_if_spending_jumps_past_them(
     for amount in (5, 4, 1):
         spend(stand, value, amount)
         run(stand)
-    assert [int(re.search(r"(\d+)% of", text)[1]) for text in sent] == notify_at
+    shares = [re.search(r"(\d+)% of|has reached its limit", text)[1] for text in sent]
+    assert [int(share or 100) for share in shares] == notify_at
     assert owner != "target" or "90%" in stand.call("history", "billing-api").stdout
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from rotator.core.keys.model import NewKeySpec, SpendCounters, get_limit_period_end
 from rotator.core.spending.key_rule import KeyRule
-from rotator.daemon.key_rule import collect_rule_alerts
+from rotator.core.spending.rule_alerts import check_rule
 from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.rate_limiter import RateLimiter, WritePriority
@@ -162,8 +162,9 @@ def test_a_key_that_cannot_be_enabled_is_reported() -> None:
     account.first.faults.choose = lambda service, *_: (
         Kind.ERROR if service == "openrouter" else None
     )
-    alerts = collect_rule_alerts(account.first.context, account.run(account.first))
-    texts = [text for subject in alerts.values() for text in subject.alerts.values()]
+    report = account.run(account.first)
+    problems = check_rule(report.keys, report.records, report.error, account.first.clock.now())
+    texts = [problem.text for problem in problems if problem.alert]
     assert any(account.key[:12] in text and "still disabled" in text for text in texts)
 
 

@@ -1,0 +1,179 @@
+"""The problems of the account, as `Finding` is for a target. Each view only selects from them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from enum import Enum, Flag, auto
+from typing import NamedTuple
+
+from rotator.core.formatting import capitalize_first
+from rotator.core.keys.model import IssuedKey, label_key
+from rotator.core.model.alerts import AlertSet, AlertSeverity
+
+
+class View(Flag):
+    """Where a problem is shown, apart from notifications. `RUN` is the result of a single run."""
+
+    PAGE = auto()
+    STATUS = auto()
+    CHECK = auto()
+    SYSTEMD = auto()
+    RUN = auto()
+
+
+_DAEMON = View.PAGE | View.SYSTEMD
+_COMMANDS = View.STATUS | View.CHECK
+_KEY_VIEWS = View.PAGE | View.STATUS
+
+
+class ProblemKind(Enum):
+    """A kind of problem, with its severity, its views and its title. The most severe is first.
+
+    `check` tests the credentials with requests of its own, and reports their results instead.
+    """
+
+    MANAGEMENT_KEY_REJECTED = (
+        AlertSeverity.BLOCKING,
+        _DAEMON | View.STATUS,
+        "OpenRouter rejects the management key",
+    )
+    CREDITS_EXHAUSTED = (
+        AlertSeverity.BLOCKING,
+        _DAEMON | _COMMANDS | View.RUN,
+        "the account's credits are exhausted",
+    )
+    CREDITS_LOW = (
+        AlertSeverity.FAULT,
+        _DAEMON | _COMMANDS,
+        "the account's credits will run out within a week",
+    )
+    CREDENTIAL_EXPIRING = AlertSeverity.FAULT, _DAEMON, "one of rotator's credentials will expire"
+    RULE_FAILED = (
+        AlertSeverity.FAULT,
+        _DAEMON | View.RUN,
+        "the rule for unmanaged keys was not fully applied",
+    )
+    KEY_DISABLED = AlertSeverity.DISABLED, _KEY_VIEWS, "disabled unmanaged keys"
+    KEY_AT_LIMIT = AlertSeverity.AT_LIMIT, _KEY_VIEWS, "unmanaged keys at their limit"
+    UNUSUAL_SPENDING = AlertSeverity.OVERSPENDING, View.PAGE | _COMMANDS, "unusual spending"
+    # The target's own status names the exemption.
+    LIMIT_NOT_ENFORCED = AlertSeverity.OVERSPENDING, View(0), "a limit is not enforced"
+    KEY_NEARLY_SPENT = AlertSeverity.NEARLY_SPENT, _KEY_VIEWS, "nearly spent unmanaged keys"
+    KEY_THRESHOLD = AlertSeverity.THRESHOLD, View(0), "a threshold is reached"
+    KEYS_CAPPED = AlertSeverity.NOTICE, View(0), "the rule has set limits"
+
+    def __init__(self, severity: AlertSeverity, views: View, title: str) -> None:
+        self.severity = severity
+        self.views = views
+        self.title = title
+
+
+class AlertId(NamedTuple):
+    """How the record of sent alerts identifies a problem. Changing it sends the alert again.
+
+    The attributes have the same meaning as in `AlertSet`.
+    """
+
+    subject: str
+    name: str
+    observed_at: datetime
+    legacy_name: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class AccountProblem:
+    """A problem of the whole account, of an unmanaged key, or of a target's spending.
+
+    Attributes:
+        summary: the rest of a sentence about the key or target, or else a sentence of its own.
+        advice: the next step, or "".
+        alert: None if the problem is not notified.
+    """
+
+    kind: ProblemKind
+    summary: str
+    advice: str = ""
+    alert: AlertId | None = None
+    key: IssuedKey | None = None
+    target: str | None = None
+
+    @property
+    def sentence(self) -> str:
+        """What is wrong, without the next step."""
+        if self.key is not None:
+            return f"Unmanaged key {label_key(self.key)} {self.summary}"
+        if self.target is not None:
+            return f"{self.target} {self.summary}"
+        return f"{capitalize_first(self.kind.title)}: {self.summary}"
+
+    @property
+    def text(self) -> str:
+        return self.add_advice(self.sentence)
+
+    def add_advice(self, sentence: str) -> str:
+        return f"{sentence}. {capitalize_first(self.advice)}" if self.advice else sentence
+
+    @property
+    def rank(self) -> tuple[AlertSeverity, float]:
+        """Sorts the most severe problem first, and then the key that has spent most this month."""
+        spent = (self.key.credits + self.key.byok).monthly if self.key is not None else None
+        return self.kind.severity, -(spent or 0.0)
+
+
+@dataclass(frozen=True, slots=True)
+class AccountReport:
+    """What one or more monitors have found.
+
+    Attributes:
+        checked: the alert subjects that were checked, each without alerts. A sent alert counts as
+            resolved only if its subject is here, or has another problem.
+    """
+
+    problems: tuple[AccountProblem, ...] = ()
+    checked: Mapping[str, AlertSet] = field(default_factory=dict)
+
+    @classmethod
+    def combine(cls, reports: Iterable[AccountReport]) -> AccountReport:
+        problems: list[AccountProblem] = []
+        checked: dict[str, AlertSet] = {}
+        for report in reports:
+            problems += report.problems
+            checked |= report.checked
+        return cls(tuple(problems), checked)
+
+    def select(self, view: View) -> list[AccountProblem]:
+        """Return a view's problems, the most severe first."""
+        shown = [problem for problem in self.problems if view in problem.kind.views]
+        # The listing in which a key is at its limit precedes the rule's pass that disables the key.
+        disabled = {
+            problem.key.hash
+            for problem in shown
+            if problem.key is not None and problem.kind is ProblemKind.KEY_DISABLED
+        }
+        shown = [
+            problem
+            for problem in shown
+            if problem.kind is not ProblemKind.KEY_AT_LIMIT
+            or (problem.key is not None and problem.key.hash not in disabled)
+        ]
+        return sorted(shown, key=lambda problem: problem.rank)
+
+    def build_alerts(self) -> dict[str, AlertSet]:
+        """Return the alerts by subject."""
+        by_subject: dict[str, list[tuple[AlertId, AccountProblem]]] = {}
+        for problem in self.problems:
+            if problem.alert is not None:
+                by_subject.setdefault(problem.alert.subject, []).append((problem.alert, problem))
+        alert_sets = dict(self.checked)
+        for subject, found in by_subject.items():
+            # The zero-width space breaks up markup in a key's name, such as `<!channel>`.
+            texts = {alert.name: problem.text.replace("<", "<\u200b") for alert, problem in found}
+            alert_sets[subject] = replace(
+                self.checked.get(subject) or AlertSet(found[0][0].observed_at),
+                alerts=texts,
+                legacy_names={id_.name: id_.legacy_name for id_, _ in found if id_.legacy_name},
+                ranks={texts[alert.name]: problem.rank for alert, problem in found},
+            )
+        return alert_sets

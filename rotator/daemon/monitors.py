@@ -1,0 +1,156 @@
+"""The monitors, which find the account's problems for the daemon, single runs and commands.
+
+A caller puts what it has read into an `AccountObservation`. Each monitor returns a report, or None
+if the observation lacks its input. To add a monitor, add its kind to `ProblemKind`, and its
+function to `_MONITORS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+
+from rotator.config import Config
+from rotator.core.model.account_problems import AccountReport
+from rotator.core.model.alerts import AlertSet
+from rotator.core.model.credential_expiry import ExpiringCredential, report_management_key
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.spending.credit import CreditBalance
+from rotator.core.spending.key_alerts import (
+    EXEMPT_SUBJECT_PREFIX,
+    check_exempt_key,
+    check_key_limit,
+    name_limit_subject,
+)
+from rotator.core.spending.key_rule import KeyRule
+from rotator.core.spending.rule_alerts import check_capped_keys, check_rule
+from rotator.engine.anomaly_monitor import poll_spend_anomalies
+from rotator.engine.context import Context
+from rotator.engine.key_rule.enforcer import RuleReport
+from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.observation.key_owners import is_unmanaged
+from rotator.engine.storage.alert_record import read_alert_record
+from rotator.errors import ServiceError
+
+
+@dataclass(frozen=True, slots=True)
+class AccountObservation:
+    """What a process has read about the account. None means that something was not read.
+
+    Attributes:
+        management_key_error: why OpenRouter rejects the management key, or "" if it works.
+        credentials: those of rotator's own credentials that expire.
+        snapshots: the targets that go with `listing`.
+        rule: the current rule for unmanaged keys, which may be newer than `config`.
+        may_write: False for a command, which stores and audits nothing.
+    """
+
+    config: Config
+    now: datetime
+    context: Context | None = None
+    management_key_error: str | None = None
+    credit: CreditBalance | None = None
+    credentials: Sequence[ExpiringCredential] | None = None
+    listing: AccountListing | None = None
+    snapshots: Collection[Snapshot] = ()
+    rule: KeyRule | None = None
+    rule_report: RuleReport | None = None
+    may_write: bool = True
+
+
+def _monitor_management_key(seen: AccountObservation) -> AccountReport | None:
+    error = seen.management_key_error
+    return report_management_key(error, seen.now) if error is not None else None
+
+
+def _monitor_credits(seen: AccountObservation) -> AccountReport | None:
+    return seen.credit.report() if seen.credit is not None else None
+
+
+def _monitor_credentials(seen: AccountObservation) -> AccountReport | None:
+    if seen.credentials is None:
+        return None
+    problems = (credential.check(seen.now) for credential in seen.credentials)
+    return AccountReport(tuple(filter(None, problems)))
+
+
+def _monitor_rule(seen: AccountObservation) -> AccountReport | None:
+    if (report := seen.rule_report) is None or seen.context is None:
+        return None
+    problems = list(check_rule(report.keys, report.records, report.error, seen.now))
+    if report.records and seen.may_write and seen.config.notify is not None:
+        with suppress(ServiceError):  # The next pass lists the same keys.
+            sent = read_alert_record(seen.context.ledgers)[0].sent
+            problems += check_capped_keys(report.keys, report.records, sent, seen.now)
+    return AccountReport(tuple(problems))
+
+
+def _monitor_key_limits(seen: AccountObservation) -> AccountReport | None:
+    """Check the unmanaged keys' limits. A rule implies this, because it sets such limits."""
+    if seen.listing is None or seen.context is None:
+        return None
+    settings = seen.config.openrouter
+    is_monitoring = settings.warn_unmanaged_keys or seen.rule is not None
+    keys = seen.listing.keys.values() if is_monitoring else ()
+    rule = seen.rule or KeyRule()
+    now = seen.listing.started_at
+    problems = tuple(
+        problem
+        for key in keys
+        if (problem := check_key_limit(key, rule, settings.notify_at, now))
+        if is_unmanaged(seen.context, key)
+    )
+    return AccountReport(problems, dict.fromkeys(map(name_limit_subject, keys), AlertSet(now)))
+
+
+def _monitor_exempt_keys(seen: AccountObservation) -> AccountReport | None:
+    if (listing := seen.listing) is None:
+        return None
+    problems = []
+    checked = {}
+    for snapshot in seen.snapshots:
+        target = snapshot.target
+        ledger = snapshot.observed_ledger.ledger
+        served = ledger.served if ledger is not None and target.is_configured else None
+        if served is not None and served.limit_kept and (key := listing.keys.get(served.hash)):
+            checked[EXEMPT_SUBJECT_PREFIX + target.name] = AlertSet(listing.started_at)
+            problems.append(check_exempt_key(target, served, key, listing.started_at))
+    return AccountReport(tuple(filter(None, problems)), checked)
+
+
+def _monitor_spending(seen: AccountObservation) -> AccountReport | None:
+    if seen.listing is None or seen.context is None:
+        return None
+    problems = poll_spend_anomalies(
+        seen.context,
+        seen.snapshots,
+        seen.listing,
+        unmanaged=seen.config.openrouter.warn_unmanaged_keys,
+        rule=seen.rule,
+        may_write=seen.may_write,
+    )
+    return AccountReport(tuple(problems))
+
+
+_MONITORS = {
+    "management key": _monitor_management_key,
+    "credits": _monitor_credits,
+    "credentials": _monitor_credentials,
+    "rule": _monitor_rule,
+    "key limits": _monitor_key_limits,
+    "exempt keys": _monitor_exempt_keys,
+    "spending": _monitor_spending,
+}
+
+
+def run_monitors(seen: AccountObservation) -> dict[str, AccountReport]:
+    """Return the report of each monitor whose input was observed, by the monitor's name."""
+    reports = {name: monitor(seen) for name, monitor in _MONITORS.items()}
+    return {name: report for name, report in reports.items() if report is not None}
+
+
+def report_account(seen: AccountObservation) -> AccountReport:
+    """Return all problems that an observation shows."""
+    return AccountReport.combine(run_monitors(seen).values())

@@ -1,0 +1,245 @@
+"""Every kind of account problem, found by the daemon and by a single run, and the views that show it."""
+
+from __future__ import annotations
+
+import hashlib
+import html
+import re
+from datetime import timedelta
+
+import pytest
+
+from rotator.adapters.notify import Notifier
+from rotator.core.model.account_problems import ProblemKind
+from rotator.daemon.notifications import NotificationLoop
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.harness import running, wait_until_resynced, web_views
+from tests.support.stand import eventually
+from tests.support.unmanaged import make_key, monitor_unmanaged_keys
+
+pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
+
+DAY = timedelta(days=1)
+NOTIFY = '[notify]\nto = [{ env = "DESTINATION" }]\n'
+
+
+@pytest.fixture
+def sent(stand, receiver, monkeypatch):
+    """Configure one target and monitoring, run once, and collect the notifications."""
+    messages = []
+    monkeypatch.setattr(Notifier, "send", lambda _, __, text, **___: messages.append(text))
+    stand.environment["DESTINATION"] = receiver.url  # `check` connects to the destination
+    stand.write(policy='every = "365d"', more=NOTIFY)
+    monitor_unmanaged_keys(stand)
+    stand.put(stand.make_key("adopted"))
+    assert stand.call("run", "--once").exit_code == 0
+    return messages
+
+
+def configure(stand, text):
+    stand.path.write_text(f"{stand.path.read_text()}{text}\n")
+
+
+def spend(stand, amount, name="notebook", limit=None):
+    key = make_key(stand, name, limit=limit, limit_reset="monthly")
+    stand.sandbox.account.spend(key, amount)
+    return key
+
+
+def reject_management_key(stand):
+    key = hashlib.sha256(stand.sandbox.management_key.encode()).hexdigest()
+    stand.sandbox.account.set_disabled(key, disabled=True)
+
+
+def leave_credits(amount):
+    def spend_on_a_deleted_key(stand):
+        stand.sandbox.account.total_credits = 100 + amount
+        stand.sandbox.account.set_deleted(spend(stand, 100))
+        stand.times.shift += DAY
+
+    return spend_on_a_deleted_key
+
+
+def let_management_key_expire(stand):
+    stand.sandbox.account.add_management_key(
+        stand.sandbox.management_key, expires_at=stand.times() + 4 * DAY
+    )
+    stand.call("run", "--once")
+    stand.times.shift += 3.5 * DAY
+
+
+def fail_the_rule(stand):
+    configure(stand, "[unmanaged_keys]\nlimit = 5")
+    spend(stand, 1)
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", status=400, count=None))
+
+
+def reach_limit_under_rule(stand):
+    configure(stand, '[unmanaged_keys]\nover_limit = "disable"')
+    spend(stand, 10, limit=10)
+
+
+def exceed_unenforced_limit(stand):
+    stand.write(("billing-api", "shop"), 'every = "365d"', more=NOTIFY)
+    configure(stand, "key = { limit = 5 }")
+    stand.put(value := stand.make_key("shop"), "shop")
+    stand.sandbox.account.spend(hashlib.sha256(value.encode()).hexdigest(), 8)
+
+
+def set_default_limit(stand):
+    configure(stand, "[unmanaged_keys]\nlimit = 5")
+    spend(stand, 1)
+
+
+EVERYWHERE = "notification page systemd status check"
+ROWS = {
+    ProblemKind.MANAGEMENT_KEY_REJECTED: (
+        reject_management_key,
+        "OpenRouter rejects the management key|FAIL  management key",
+        EVERYWHERE,
+    ),
+    ProblemKind.CREDITS_EXHAUSTED: (leave_credits(0), "credits are exhausted", f"{EVERYWHERE} run"),
+    ProblemKind.CREDITS_LOW: (leave_credits(120), "will run out within a week", EVERYWHERE),
+    ProblemKind.CREDENTIAL_EXPIRING: (
+        let_management_key_expire,
+        "credentials will expire|management key: accepted, expires in",
+        "notification page systemd check",
+    ),
+    ProblemKind.RULE_FAILED: (fail_the_rule, "not fully applied", "notification page systemd run"),
+    ProblemKind.KEY_DISABLED: (
+        reach_limit_under_rule,
+        "notebook. is disabled until",
+        "notification page status",
+    ),
+    ProblemKind.KEY_AT_LIMIT: (
+        lambda stand: spend(stand, 10, limit=10),
+        "notebook. has reached its limit",
+        "notification page status",
+    ),
+    ProblemKind.UNUSUAL_SPENDING: (
+        lambda stand: spend(stand, 60),
+        r"notebook. has spent \$60 today",
+        "notification page status check",
+    ),
+    ProblemKind.LIMIT_NOT_ENFORCED: (
+        exceed_unenforced_limit,
+        r"shop has spent \$8 of \$5",
+        "notification",
+    ),
+    ProblemKind.KEY_NEARLY_SPENT: (
+        lambda stand: spend(stand, 9.15, limit=10),
+        r"notebook. has spent .* could cost more than the rest",
+        "notification page status",
+    ),
+    ProblemKind.KEY_THRESHOLD: (
+        lambda stand: spend(stand, 5, limit=10),
+        "notebook. has spent 50%",
+        "notification",
+    ),
+    ProblemKind.KEYS_CAPPED: (set_default_limit, "got the default limit", "notification"),
+}
+"""For each kind: what causes it, how to recognize it, and the views that must show it."""
+
+
+def view_single_run(stand, kind):
+    return {"run": stand.call("run", "--once", "--json").stdout}
+
+
+def view_daemon(stand, kind):
+    with running(stand) as daemon:
+        state = daemon.state
+        eventually(lambda: kind in {found.kind for found in state.report_account().problems}, kind)
+        if kind is not ProblemKind.MANAGEMENT_KEY_REJECTED:
+            wait_until_resynced(daemon)
+            eventually(lambda: state.account_spending, "the page has the account's spending")
+        NotificationLoop(state, Notifier(list), timedelta(hours=1), lambda: state.context).send()
+        page = html.unescape(web_views(daemon)[0].render({}).decode())
+        return {"page": page, "systemd": state.summary()}
+
+
+@pytest.mark.parametrize("process", [view_single_run, view_daemon], ids=["single run", "daemon"])
+@pytest.mark.parametrize("kind", ProblemKind, ids=lambda kind: kind.name.lower())
+def test_each_kind_of_problem_is_shown_in_its_views(stand, sent, kind, process):
+    cause, pattern, expected = ROWS[kind]
+    cause(stand)
+    configure(stand, "[http]")
+    views = process(stand, kind)
+    views |= {command: stand.call(command).stdout for command in ("status", "check")}
+    views["notification"] = "\n".join(sent)
+    shown = {view for view, text in views.items() if re.search(pattern, text)}
+    assert shown == views.keys() & expected.split(), views
+
+
+@pytest.mark.parametrize("kind", [ProblemKind.CREDITS_LOW, ProblemKind.UNUSUAL_SPENDING])
+def test_a_warning_is_a_note_that_changes_no_exit_code_and_stores_nothing(stand, sent, kind):
+    cause, pattern, _ = ROWS[kind]
+    cause(stand)
+    stand.call("run", "--once")
+    stored = stand.state()
+    checks = stand.document("check", "--strict")["checks"]
+    (note,) = (check for check in checks if re.search(pattern, check["detail"]))
+    assert (note["ok"], note["warning"], bool(note["hint"])) == (True, False, True)
+    assert re.search(f"^note .*{pattern}", stand.call("check").stdout, re.MULTILINE)
+    (problem,) = stand.document("status")["account_problems"]
+    assert problem["kind"] == kind.name.lower()
+    assert stand.state() == stored
+
+
+@pytest.mark.parametrize("owner", ["target", "unmanaged"])
+def test_a_key_that_stalls_below_its_limit_is_named_but_not_counted_as_stopped(stand, sent, owner):
+    if owner == "target":
+        configure(stand, 'key = { limit = 15, limit_reset = "monthly", over_limit = "disable" }')
+        stand.call("rotate", "billing-api")
+        key = stand.served()
+    else:
+        key = make_key(stand, "coding tool", limit=15)
+    configure(stand, '[unmanaged_keys]\nover_limit = "disable"')
+    effect = "rejects a request that could cost more than the rest of the limit"
+    for amount, is_nearly_spent in ((13.6, False), (0.55, True)):
+        stand.sandbox.account.spend(key, amount)
+        assert stand.call("run", "--once").exit_code == 0
+        assert (effect in stand.call("status").stdout) == is_nearly_spent
+    (notification,) = sent
+    assert "90%" in notification
+    assert effect in notification
+    status = stand.document("status")
+    assert (status["targets"][0]["state"], status["stopped_keys"]) == ("ok", [])
+    assert not stand.issued()[key]["disabled"]
+
+
+@pytest.mark.slow
+def test_a_disabled_key_outranks_the_thresholds_of_keys_and_targets(stand, sent):
+    names = [f"app-{number}" for number in range(21)]
+    stand.write(names, more=NOTIFY)
+    text = re.sub(r"(?m)^secret = .*$", r"\g<0>\nkey = { limit = 10 }", stand.path.read_text())
+    stand.path.write_text(f'{text}[unmanaged_keys]\nover_limit = "disable"\n')
+    stand.call("run", "--once")
+    for number, name in enumerate(names):
+        stand.sandbox.account.spend(stand.served(name), 5 + number / 100)
+    for number in range(5):
+        spend(stand, 17, f"trial {number}", limit=18.5)
+    spend(stand, 3, "storefront", limit=3)
+    stand.call("run", "--once")
+    first, *_, more, more_keys = sent[0].splitlines()
+    assert '"storefront" is disabled' in first
+    assert (more[:14], more_keys[:14]) == ("... and 6 more", "... and 1 more")
+
+
+def test_a_rule_implies_the_alerts_about_limits_but_not_about_unusual_spending(stand, sent):
+    stand.write(more=f"{NOTIFY}[unmanaged_keys]\nlimit = 100\n")
+    spend(stand, 95, limit=100)
+    stand.call("run", "--once")
+    (line,) = sent[0].splitlines()
+    assert '"notebook" has spent 90%' in line
+    assert stand.document("spend")["unmanaged_keys"] is None
+
+
+def test_a_key_that_gets_the_default_limit_is_not_said_to_have_none(stand, sent):
+    configure(stand, "[unmanaged_keys]\nlimit = 500")
+    spend(stand, 60)
+    stand.call("run", "--once")
+    assert [phrase in sent[0] for phrase in ("$60 today", "default limit", "no limit")] == [
+        True,
+        True,
+        False,
+    ]
