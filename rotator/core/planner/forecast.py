@@ -20,11 +20,15 @@ def forecast_next_rotation(
     key: IssuedKey | None,
     now: datetime,
     adopt_over: timedelta,
+    *,
+    is_adopted_now: bool = False,
 ) -> datetime | None:
     """Return when a target is next rotated once it has adopted a key, or None if it is on hold.
 
     Args:
         key: the key that the target serves or is about to adopt, or None if it gets a new key now.
+        is_adopted_now: whether a command adopts the key. Otherwise the next run does, which replaces
+            an overdue key within `adopt_over`.
     """
     if ledger is not None and ledger.hold is not None:
         return None
@@ -40,8 +44,8 @@ def forecast_next_rotation(
         return max(now, min(due_at, renewal_time or due_at))
     minted_at = min(key.created_at or now, now)
     due = schedule(due_from=minted_at, first_seen=now)
-    # Adoption restarts an overdue schedule, and so does a key that displaces another.
-    if due.reason is Reason.ADOPTED or ledger is not None:
+    # A command's adoption restarts an overdue schedule, and so does a key that displaces another.
+    if (is_adopted_now and due.reason is Reason.ADOPTED) or ledger is not None:
         due = schedule(due_from=now, first_seen=None)
     due_at = min(due.at, compute_renewal_time(target, minted_at, key.expires_at) or due.at)
     if (max_age := target.policy.max_age) is not None and ledger is None:

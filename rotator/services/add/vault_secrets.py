@@ -15,6 +15,7 @@ from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
+from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
@@ -82,6 +83,7 @@ def add_vault_secrets(
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result, edited)))
     _, keys, installation, ledgers = findings
     plan = add_effects(plan, result, ledgers, keys, installation)
+    plan = replace(plan, targets=tuple(_add_first_rotations(plan, result, ledgers)))
     if not plan.has_work:
         for warning in plan.warnings:
             caller.warn(warning)
@@ -105,6 +107,23 @@ def add_vault_secrets(
         except OSError as error:
             raise AddFailedError(f"cannot write {request.config_file}: {error.strerror}") from None
     return plan
+
+
+def _add_first_rotations(
+    plan: AddPlan, config: Config, ledgers: Mapping[str, Ledger | None]
+) -> Iterator[TargetPlan]:
+    targets = {target.name: target for target in config.targets}
+    for planned in plan.targets:
+        due_at = None
+        if planned.origin is TargetOrigin.NEW:
+            due_at = forecast_next_rotation(
+                targets[planned.name],
+                ledgers.get(planned.name),
+                planned.key,
+                current_time(),
+                config.daemon.adopt_over,
+            )
+        yield replace(planned, next_rotation=due_at)
 
 
 def _validate_request(request: AddRequest, paths: Sequence[str]) -> list[str]:

@@ -422,4 +422,6 @@ def predict_rotation(
     stored = inventory.store.targets.get(plan.name)
     ledger = stored.ledger if stored is not None else None
     key = None if plan.creates_key else plan.key
-    return forecast_next_rotation(target, ledger, key, inventory.now, config.daemon.adopt_over)
+    return forecast_next_rotation(
+        target, ledger, key, inventory.now, config.daemon.adopt_over, is_adopted_now=True
+    )

@@ -133,10 +133,6 @@ def _list_rows(target: TargetPlan) -> Iterator[Row]:
     for command in target.other_hooks:
         yield "Also runs" if target.hook is not None else "Runs", command
     yield from _list_setting_rows(target)
-    if (due := target.next_rotation) is not None:
-        is_first = target.origin is TargetOrigin.NEW
-        when = f"{due:%Y-%m-%d} ({format_time_until(due, current_time())})"
-        yield "Rotation", f"the {'first' if is_first else 'next'} is due on {when}"
     yield "Now", _describe_immediate_effect(target)
 
 
@@ -171,6 +167,10 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
                 "Affects",
                 f"{file}, which has the same key, period and limit" if target.matches else file,
             )
+    if (due := target.next_rotation) is not None:
+        is_first = target.origin is TargetOrigin.NEW
+        when = f"{due:%Y-%m-%d} ({format_time_until(due, current_time())})"
+        yield "Rotation", f"the {'first' if is_first else 'next'} is due on {when}"
 
 
 def _list_key_rows(target: TargetPlan) -> Iterator[Row]:

@@ -7,13 +7,18 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from rotator.cli.output import echo, warn
-from rotator.core.formatting import format_names, pluralize
+from rotator.cli.output import echo, print_table, warn
+from rotator.core.formatting import format_names, format_time_until, pluralize
 from rotator.core.keys.discovery import ProposedTarget
+from rotator.core.keys.model import label_key
+from rotator.services.common.clock import current_time
 from rotator.services.init.access import InitAccess
 from rotator.services.init.embedded import ImportRequest, ImportResult, Switchover
+from rotator.services.init.first_rotations import forecast_first_rotations
 from rotator.services.init.workflow import InitResult
 from rotator.services.setup.access import OpenRouterAccess
+
+_MAX_ROTATIONS = 20
 
 
 def print_summary(file: Path, result: InitResult) -> None:
@@ -22,6 +27,27 @@ def print_summary(file: Path, result: InitResult) -> None:
     echo()
     _print_contents(file, result.targets, "Nothing was changed in Vault or at OpenRouter.")
     echo("Keep this file: it identifies this installation's keys.")
+    if result.state.installation is None:  # Otherwise the ledgers decide, as `plan` shows.
+        _print_first_rotations(file, result.targets)
+
+
+def _print_first_rotations(file: Path, targets: Sequence[ProposedTarget]) -> None:
+    if not (rotations := forecast_first_rotations(file, targets)):
+        return
+    now = current_time()
+    rows = [
+        (name, label_key(key), f"{due_at:%Y-%m-%d} ({format_time_until(due_at, now)})")
+        for due_at, name, key in rotations[:_MAX_ROTATIONS]
+    ]
+    echo()
+    print_table(("TARGET", "KEY", "FIRST ROTATION"), rows)
+    if len(rotations) > len(rows):
+        echo(f"... and {len(rotations) - len(rows):,} later ones, which `rotator plan` shows")
+    echo()
+    echo(
+        "These dates apply if rotator starts today. A key that is already older than the rotation "
+        "period is replaced within days, so make sure that its application can load a new key."
+    )
 
 
 def _print_contents(file: Path, targets: Sequence[ProposedTarget], remark: str) -> None:
@@ -120,6 +146,7 @@ def print_import_summary(request: ImportRequest, result: ImportResult) -> None:
         copied = pluralize(result.copied_key_count, "key")
         echo(f"Copied {copied} to {request.store}. Your own files are unchanged.")
     _print_contents(request.file, result.targets, "Nothing was changed at OpenRouter.")
+    _print_first_rotations(request.file, result.targets)
 
 
 def print_import_next_steps(
