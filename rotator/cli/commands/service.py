@@ -12,6 +12,7 @@ from rotator.cli.common.session import is_confirmed, pass_session, terminal_call
 from rotator.cli.output import echo, print_failure, warn
 from rotator.secret import Secret
 from rotator.services.common.errors import CancelledError
+from rotator.services.schedule.disabled_keys import warn_about_disabled_keys
 from rotator.services.schedule.install import InstallPlan, VerificationError, install_schedule
 from rotator.services.schedule.remove import remove_schedule
 
@@ -130,6 +131,7 @@ def remove(session: CliSession, *, yes: bool) -> int:
     def confirm(descriptions: Sequence[str]) -> bool:
         for description in descriptions:
             echo(f"This removes {description}.")
+        warn_about_disabled_keys(session.config_path, terminal_caller())
         return is_confirmed("Remove the schedule?", yes=yes)
 
     try:

@@ -10,6 +10,7 @@ import pytest
 from rotator.adapters.clock import SystemClock
 from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
+from tests.support.unmanaged import make_key
 
 pytestmark = pytest.mark.usefixtures("instant_sleep", "machine")
 
@@ -87,3 +88,18 @@ def test_an_installed_schedule_that_never_starts_is_reported(embedded, monkeypat
     assert "The schedule (a line in the crontab of ada) is not running" in status.stdout
     embedded.call("service", "remove", "--yes")
     assert embedded.call("status").exit_code == 0
+
+
+@pytest.mark.usefixtures("fixed_date")
+def test_removing_the_schedule_names_the_keys_that_nothing_will_enable(embedded) -> None:
+    settings = 'key = { limit = 5, limit_reset = "daily", over_limit = "disable" }'
+    rule = '[unmanaged_keys]\nover_limit = "disable"'
+    embedded.path.write_text(f"{embedded.path.read_text()}{settings}\n{rule}\n")
+    embedded.call("run", "--once")
+    for key in (embedded.served(), make_key(embedded, "helpdesk", limit=5)):
+        embedded.sandbox.account.spend(key, 5)
+    embedded.call("run", "--once")
+    assert embedded.call("service", "install", "--yes").exit_code == 0
+    removed = embedded.call("service", "remove", "--yes")
+    assert removed.exit_code == 0
+    assert '"helpdesk", billing-api. Unless' in removed.stderr
