@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from rotator.core.formatting import format_names, quote_untrusted
+from rotator.core.formatting import format_names, quote_untrusted, short_hash
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.core.keys.owner import KeyOwner, KeyRole
 from rotator.core.store_kind import StoreKind
@@ -30,6 +30,8 @@ class LeakAssessment:
         has_configuration: whether rotator runs with a configuration that names targets.
         needs_adoption: whether no key can be published before `rotator adopt --all`.
         files: the paths of the known files from which an application would read the key.
+        may_be_enabled_elsewhere: whether the key is disabled, possibly only until its limit resets,
+            by a rule for unmanaged keys that uses another store.
     """
 
     works: bool
@@ -44,6 +46,7 @@ class LeakAssessment:
     has_configuration: bool = True
     needs_adoption: bool = False
     files: tuple[str, ...] = ()
+    may_be_enabled_elsewhere: bool = False
 
     @property
     def is_in_another_account(self) -> bool:
@@ -97,16 +100,20 @@ class DisableStrategy:
 
     Attributes:
         targets_at_risk: targets whose applications may be left without a working key.
-        has_configuration: whether rotator runs with a configuration that names targets.
+        deletes: whether the key is deleted in any case.
+        is_disabled: whether the key is disabled already, but may be enabled again.
     """
 
     targets_at_risk: tuple[str, ...] = ()
-    has_configuration: bool = True
+    deletes: bool = False
+    is_disabled: bool = False
 
     @property
     def description(self) -> str:
         impact = "applications that use it will be rejected"
-        if not self.has_configuration:
+        if self.is_disabled:
+            return f"The key will be deleted, because {_OTHER_RULE}."
+        if self.deletes:
             return f"The key will be deleted, and {impact} until they get a new key."
         if self.targets_at_risk:
             condition = f"if {format_names(self.targets_at_risk)} cannot get a new key immediately"
@@ -155,6 +162,7 @@ StopStrategy = (
 )
 
 CONSOLE_KEYS_URL = "https://openrouter.ai/settings/keys"
+_OTHER_RULE = "another installation of rotator may have disabled it only until its limit resets"
 MANUAL_DELETE_ADVICE = f"Run the command again, or delete the key yourself at {CONSOLE_KEYS_URL}."
 
 
@@ -164,7 +172,7 @@ def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
     A management key or another account's key must be stopped manually. A served key is replaced and
     an old key is retired, even if it is already invalid. Any other working key is disabled, unless
     another installation created it. Any other invalid key needs no action, unless it is listed and
-    a target that rotator cannot check may serve it.
+    a target that rotator cannot check may serve it, or another store's rule may enable it.
     """
     role = leak.owner.role
     target = leak.owner.target or ""
@@ -190,7 +198,9 @@ def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
     # Retire an old key even if it is already disabled, so that it is never enabled again.
     if role is KeyRole.OLD:
         return RetireStrategy(target)
-    disable = DisableStrategy(leak.targets_at_risk, leak.has_configuration)
+    if leak.may_be_enabled_elsewhere:
+        return DisableStrategy(deletes=True, is_disabled=True)
+    disable = DisableStrategy(leak.targets_at_risk, deletes=not leak.has_configuration)
     if not leak.works:
         # A target that we cannot read may be suspended, and resuming it would enable the key again.
         may_be_served = (
@@ -234,6 +244,13 @@ def format_forced_stop_advice(hashes: tuple[str, ...]) -> str:
     return (
         f"To revoke it anyway, run {command}: that deletes the key permanently, and applications are rejected until they get a new one. "
         f"If OpenRouter's API is unavailable, delete the key at {CONSOLE_KEYS_URL}."
+    )
+
+
+def format_other_rule_warning(key_hash: str) -> str:
+    return (
+        f"the key may work again, because {_OTHER_RULE}. To revoke the key for good, run "
+        f"`rotator keys disable {short_hash(key_hash)}` there, or delete it with `echo {key_hash} | rotator leaked --yes`"
     )
 
 

@@ -71,6 +71,17 @@ def may_enable_later(context: Context, key: IssuedKey, *, has_rule: bool) -> boo
     return record.state is not KeyState.UNTOUCHED or bool(record.claim)
 
 
+def may_be_enabled_elsewhere(context: Context, key: IssuedKey) -> bool:
+    """Return whether a rule with another store may have disabled a key, and would enable it."""
+    has_expired = key.expires_at is not None and key.expires_at <= context.clock.now()
+    if not key.disabled or key.limit is None or has_expired or parse_marker(key.name) is not None:
+        return False
+    try:
+        return read_record(context, key.hash) == NO_RECORD
+    except ServiceError as error:
+        return isinstance(error, RejectedError)  # `may_enable_later` covers an outage.
+
+
 def cancel_enabling_for_adoption(context: Context, key: IssuedKey) -> None:
     if key.disabled and may_enable_later(context, key, has_rule=False):
         cancel_enabling(context, key.hash)

@@ -16,6 +16,7 @@ from rotator.core.formatting import (
     short_hash,
 )
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
+from rotator.core.keys.leak_response import format_other_rule_warning
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, KeyLimit, get_limit_period_start, label_key
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
@@ -26,7 +27,12 @@ from rotator.engine.context import Context
 from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.key_rule.enforcer import select_candidates
 from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
-from rotator.engine.storage.key_records import may_enable_later, read_records, update_record
+from rotator.engine.storage.key_records import (
+    may_be_enabled_elsewhere,
+    may_enable_later,
+    read_records,
+    update_record,
+)
 from rotator.errors import OperatorActionRequiredError, RotatorError, ServiceError
 from rotator.ports import KeyIssuer
 from rotator.services.common.account_keys import fetch_keys_by_hash, list_account_keys
@@ -225,6 +231,8 @@ def change_key_state(
         has_rule = config.unmanaged_keys is not None
         is_pending = may_enable_later(runtime.context(asks=False), key, has_rule=has_rule)
         if key.disabled is request.disabled and not is_pending:
+            if may_be_enabled_elsewhere(runtime.context(asks=False), key):
+                caller.warn(format_other_rule_warning(key.hash))
             return KeyStateResult(entry.key, changed=False)
         if request.disabled and caller.has_terminal:  # do not ask, and then refuse
             _check_change(runtime, entry.key, mode, caller)

@@ -140,10 +140,12 @@ class LeakCandidates:
         reported: the whole and masked keys, or the hashes if the input has nothing else.
         incidental: the hashes in an input that also has keys. They need their own confirmation,
             because application logs contain the hashes of healthy keys.
+        is_log: whether the reported hashes appear among other words, as in a log.
     """
 
     reported: tuple[LeakCandidate, ...]
     incidental: tuple[HexDigits, ...] = ()
+    is_log: bool = False
 
 
 def find_candidates(data: bytes) -> LeakCandidates:
@@ -182,7 +184,7 @@ def find_candidates(data: bytes) -> LeakCandidates:
         accepted = "A key's SHA-256 is accepted too, and so is its 12-digit id without other text"
         raise InvalidRequestError(f"{cause}. {accepted}. {next_step}")
     _validate_key_count(len(hashes))
-    return LeakCandidates(hashes)
+    return LeakCandidates(hashes, is_log=any(map(str.isalnum, _HASH_PATTERN.sub("", remainder))))
 
 
 def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[MaskedKey]]:

@@ -23,6 +23,7 @@ from rotator.engine.observation.key_owners import find_owners_for_key
 from rotator.engine.observation.known_files import inspect_as_sources
 from rotator.engine.observation.peer_ledgers import scan_peer_ledgers
 from rotator.engine.operations.emergency import with_wait_budget
+from rotator.engine.storage.key_records import may_be_enabled_elsewhere
 from rotator.errors import RejectedError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
@@ -166,6 +167,8 @@ class KeyIdentifier:
         )
         if scope.targets and leak.is_listed and candidate.hash not in owners.known:
             leak = _with_unconfigured_target(context, leak, candidate.hash)
+        if leak.has_configuration and owner == UNKNOWN_OWNER and not leak.targets_at_risk:
+            leak = replace(leak, may_be_enabled_elsewhere=may_be_enabled_elsewhere(context, issued))
         return IdentifiedKey(candidate, issued, leak)
 
     @cached_property

@@ -35,6 +35,7 @@ class StopResult:
         interrupted: whether the operator interrupted the command at this key's confirmation.
         unreplaced: the outcome of a target for which the key was only an old key. Its files may
             still have that key.
+        deleted: whether the key was deleted.
     """
 
     stopped: bool
@@ -45,6 +46,7 @@ class StopResult:
     propagation_seconds: float = 0.0
     interrupted: bool = False
     unreplaced: tuple[Outcome, ...] = ()
+    deleted: bool = False
 
     @property
     def affected(self) -> tuple[Outcome, ...]:

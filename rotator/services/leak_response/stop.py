@@ -71,8 +71,7 @@ def may_be_enabled(scope: LeakScope, key: IdentifiedKey) -> bool:
 
 def make_permanent(scope: LeakScope, key: IdentifiedKey, result: StopResult) -> StopResult:
     """Cancel a stopped key's pending enabling. If that fails, the key does not count as stopped."""
-    is_deleted = bool(result.targets_without_key)
-    if not result.stopped or is_deleted or not may_be_enabled(scope, key):
+    if not result.stopped or result.deleted or not may_be_enabled(scope, key):
         return result
     try:
         if not key.leak.works:
@@ -165,10 +164,12 @@ class KeyStopper:
             result = self._stop_through_target(strategy)
         else:
             result = self._stop_directly(strategy)
-        if result.stopped and (result.targets_without_key or not leak.has_configuration):
+        deletes = isinstance(strategy, DisableStrategy) and strategy.deletes
+        if result.stopped and (result.targets_without_key or deletes):
             # A target may still serve the key. rotator replaces a deleted key automatically, but
             # treats a disabled key as an operator's decision, and would leave it in place.
             self._delete()
+            result = replace(result, deleted=True)
         if result.stopped and leak.works:
             seconds = remaining_propagation(self._context, self._key.candidate)
             return replace(result, propagation_seconds=seconds)

@@ -13,6 +13,7 @@ from rotator.core.keys.leak_response import (
     MANUAL_DELETE_ADVICE,
     NoActionStrategy,
     choose_stop_strategy,
+    format_other_rule_warning,
 )
 from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.common.connection import Caller
@@ -245,13 +246,21 @@ class _LeakWorkflow:
 
     def _confirm_and_stop(self, key: IdentifiedKey, *, incidental: bool) -> StopResult:
         """Stop an identified key if the operator confirms. `incidental` is as for `_handle`."""
+        warning = ""
+        is_mere_hash = incidental or (self._candidates.is_log and key.candidate.secret is None)
+        if is_mere_hash and key.leak.may_be_enabled_elsewhere:
+            # Logs have the hashes of healthy keys, and a deletion cannot be undone.
+            key = replace(key, leak=replace(key.leak, may_be_enabled_elsewhere=False))
+            warning = format_other_rule_warning(key.issued.hash)
         if incidental and not key.leak.works and not may_be_enabled(self._scope, key):
-            return StopResult(stopped=True)
+            return StopResult(stopped=True, detail=warning)
         if incidental and not self._confirm(ConfirmHashLeaked()):
             return StopResult(stopped=False, detail=_HASH_ONLY_DETAIL, needs_attention=True)
         result = KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
         with self._callbacks.defer_interrupts():
-            return make_permanent(self._scope, key, result)
+            return make_permanent(
+                self._scope, key, replace(result, detail=result.detail or warning)
+            )
 
 
 def _describe_unconfirmed_short_id(key: IdentifiedKey) -> StopResult:

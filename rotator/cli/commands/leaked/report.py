@@ -51,7 +51,9 @@ def print_stop_result(result: KeyResult) -> None:
     revoked = f"Revoked the leaked key {short_hash(result.key.hash)}."
     if stop.propagation_seconds:
         echo(f"{revoked} {describe_propagation(stop.propagation_seconds)}")
-    elif stop.stopped:
+    elif stop.deleted and not leak.works:
+        echo(f"Deleted the leaked key {short_hash(result.key.hash)}.")
+    elif stop.stopped and not (leak.may_be_enabled_elsewhere and stop.detail):
         echo(revoked if leak.works else "There is nothing left to revoke.")
     for outcome in stop.replaced:
         echo(format_replacement(outcome))

@@ -60,7 +60,7 @@ LOST, ANOTHER = KeyOwner(KeyRole.LEFT_BEHIND, "chat"), KeyOwner(KeyRole.OF_ANOTH
             LeakAssessment(
                 works=False, is_listed=True, owner=UNKNOWN_OWNER, has_configuration=False
             ),
-            DisableStrategy(has_configuration=False),
+            DisableStrategy(deletes=True),
         ),
         (
             LeakAssessment(
