@@ -23,6 +23,7 @@ from pydantic import (
     PlainValidator,
     StrictBool,
     StrictInt,
+    StrictStr,
     Tag,
     model_validator,
 )
@@ -380,10 +381,18 @@ class UnmanagedKeysConfig(ConfigTable):
     """With `"disable"`, a key that reaches any limit above $0 is disabled until the reset."""
     exceptions: tuple[Annotated[str, string_validator(_parse_key_hash, "3f9a21c07b44…")], ...] = ()
     """The whole hashes of the keys that the rule neither caps nor disables."""
+    exception_names: tuple[StrictStr, ...] = ()
+    """The names of further such keys. A name covers every present and future key of that name."""
 
     def to_rule(self) -> KeyRule:
         reset = None if self.limit_reset == "never" else self.limit_reset
-        return KeyRule(self.limit, reset, self.over_limit == "disable", frozenset(self.exceptions))
+        return KeyRule(
+            self.limit,
+            reset,
+            self.over_limit == "disable",
+            frozenset(self.exceptions),
+            exception_names=frozenset(self.exception_names),
+        )
 
 
 class VaultConfig(ConfigTable):

@@ -25,7 +25,7 @@ from rotator.core.spending.key_alerts import (
     name_limit_subject,
 )
 from rotator.core.spending.key_rule import KeyRule
-from rotator.core.spending.rule_alerts import check_capped_keys, check_rule
+from rotator.core.spending.rule_alerts import check_rule, check_rule_changes
 from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
 from rotator.engine.key_rule.enforcer import RuleReport
@@ -83,7 +83,7 @@ def _monitor_rule(seen: AccountObservation) -> AccountReport | None:
     if report.records and seen.may_write and seen.config.notify is not None:
         with suppress(ServiceError):  # The next pass lists the same keys.
             sent = read_alert_record(seen.context.ledgers)[0].sent
-            problems += check_capped_keys(report.keys, report.records, sent, seen.now)
+            problems += check_rule_changes(report.keys, report.records, sent, seen.now)
     return AccountReport(tuple(problems))
 
 

@@ -10,11 +10,13 @@ from __future__ import annotations
 import hashlib
 from contextlib import suppress
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import lru_cache
 from pathlib import Path
 
 from rotator.config import Config
 from rotator.config.load import MAX_CONFIG_BYTES, parse
+from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.key_rule import KeyRule
 from rotator.core.target import Target
 from rotator.errors import ConfigurationError
@@ -51,11 +53,14 @@ class RuleReader:
     def read(self) -> KeyRule | None:
         """Return the file's rule, or the last valid one, so that a typo restores no older rule."""
         config = self._latest
+        written_at = MIN_TIMESTAMP
         with suppress(OSError):
+            written_at = datetime.fromtimestamp(config.source.stat().st_mtime, UTC)
             content = read_regular_file(config.source, MAX_CONFIG_BYTES)
             if hashlib.sha256(content).hexdigest() != config.sha256:
                 config = self._latest = _parse_if_valid(content, config.source) or config
-        return config.key_rule
+        rule = config.key_rule
+        return rule and replace(rule, written_at=written_at)
 
 
 @lru_cache(maxsize=1)

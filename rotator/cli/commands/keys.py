@@ -14,7 +14,14 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
-from rotator.cli.common.amounts import Amount, Period, parse_amount, reset_option
+from rotator.cli.common.amounts import (
+    Amount,
+    Period,
+    format_amount,
+    parse_new_limit,
+    print_undo,
+    reset_option,
+)
 from rotator.cli.common.compliance_output import (
     UNLISTED_KEYS_NOTE,
     compliance_to_json,
@@ -66,6 +73,7 @@ from rotator.core.keys.model import (
 )
 from rotator.core.keys.owner import describe_owner
 from rotator.core.scheduling.durations import format_duration, parse_duration
+from rotator.core.spending.cutoff import describe_key_cutoff
 from rotator.core.spending.key_rule import KeyRule, is_at_limit
 from rotator.core.spending.limits import count_against_limit
 from rotator.errors import RotatorError
@@ -459,7 +467,7 @@ def _parse_key_limit(value: str) -> Amount:
         raise click.UsageError(
             "the amount follows the key, as in `rotator keys limit KEY 50/month`"
         )
-    amount = parse_amount(value)
+    amount = parse_new_limit(value)
     if MAX_LIMIT_USD < amount.dollars < inf:
         raise click.BadParameter(f"must be at most {MAX_LIMIT_USD} US dollars, or none")
     return amount
@@ -489,7 +497,14 @@ def _parse_key_limit(value: str) -> Amount:
     "exceptions",
     multiple=True,
     metavar="NAME|HASH",
-    help="Leave a key out of the rule, and remove its default limit. Can be repeated.",
+    help="Leave keys out of the rule, and remove their default limit. A name covers every present and future key of that name, and a hash covers one key. Can be repeated.",
+)
+@click.option(
+    "--remove-exception",
+    "removed_exceptions",
+    multiple=True,
+    metavar="NAME|HASH",
+    help="Take back an --except, so that the rule covers those keys again. Can be repeated.",
 )
 @reset_option("the key's current period, or else never")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -502,6 +517,7 @@ def set_limit(
     default: Amount | None,
     over_limit: str | None,
     exceptions: tuple[str, ...],
+    removed_exceptions: tuple[str, ...],
     reset: Period | None,
     yes: bool,
 ) -> None:
@@ -522,18 +538,21 @@ def set_limit(
     Examples:
       rotator keys limit 3f9a21c07b44 50/month
       rotator keys limit 3f9a21c07b44 none
-      rotator keys limit --default 50/month --over-limit disable --yes
+      rotator keys limit --default 50/month --over-limit disable
     """
-    if default is not None or over_limit is not None or exceptions:
+    if (given := default or amount) is not None and given.doubt:
+        warn(given.doubt)
+    if default is not None or over_limit is not None or exceptions or removed_exceptions:
         if key is not None:
             raise click.UsageError(
                 f"unexpected {key!r}: --default, --over-limit and --except apply to all unmanaged keys"
             )
         if default is None and reset is not None:
             raise click.UsageError("--reset needs an amount, as in --default 50/month")
-        _change_rule(
-            session, default and default.with_reset(reset), over_limit, exceptions, yes=yes
-        )
+        default = default and default.with_reset(reset)
+        dollars, reset = (default.dollars, default.reset) if default is not None else (None, None)
+        rule_request = RuleRequest(dollars, reset, over_limit, exceptions, removed_exceptions)
+        _change_rule(session, rule_request, is_in_doubt=bool(default and default.doubt), yes=yes)
         return
     if key is None or amount is None:
         raise click.UsageError(
@@ -565,15 +584,13 @@ def set_limit(
             "The key is still disabled. If its limit was the only reason, the next run enables it. "
             "To do that now, run `rotator run --once`."
         )
+    if amount.doubt:
+        previous = format_amount(before.limit, before.limit_reset)
+        print_undo("rotator", "keys", "limit", short_hash(before.hash), previous)
 
 
 def _change_rule(
-    session: CliSession,
-    default: Amount | None,
-    over_limit: str | None,
-    exceptions: tuple[str, ...],
-    *,
-    yes: bool,
+    session: CliSession, request: RuleRequest, *, is_in_doubt: bool, yes: bool
 ) -> None:
     """Preview, write and apply the rule for unmanaged keys, and print the result."""
     config = session.load_config()
@@ -583,8 +600,6 @@ def _change_rule(
         print_rule_preview(preview, config.openrouter.writes_per_minute)
         require_confirmation(interrupt, yes=yes)
 
-    dollars, reset = (default.dollars, default.reset) if default is not None else (None, None)
-    request = RuleRequest(dollars, reset, over_limit, exceptions)
     result = change_rule(config, request, terminal_caller(interrupt), confirm)
     print_steps(result.steps, is_done=True)
     if result.pending or result.error:
@@ -599,6 +614,18 @@ def _change_rule(
         echo("New keys are covered only while rotator runs. Run `rotator service install`.")
     elif result.has_run and config.vault is not None:
         echo("If rotator also runs with a copy of that file, update the copy.")
+    if is_in_doubt:
+        print_undo("rotator", "keys", "limit", *_list_rule_options(result.previous))
+
+
+def _list_rule_options(rule: KeyRule) -> list[str]:
+    """Return the options that restore a rule. `--default none` also drops its other settings."""
+    options = ["--default", format_amount(rule.limit, rule.reset)]
+    if rule.limit is not None or rule.disables:
+        options += ["--over-limit", "disable" if rule.disables else "refuse"]
+    if rule.limit is None and rule.disables:
+        options += (f"--except={name}" for name in sorted(rule.exceptions | rule.exception_names))
+    return options
 
 
 def _format_limit_change(key: IssuedKey, limit: KeyLimit) -> str:
@@ -609,7 +636,7 @@ def _format_limit_change(key: IssuedKey, limit: KeyLimit) -> str:
 
 
 def _describe_limit_effects(key: IssuedKey, limit: KeyLimit) -> Iterator[str]:
-    """Yield a sentence if a limit stops the key immediately, or misses some of its spending."""
+    """Yield a sentence if a limit stops the key now or soon, or misses some of its spending."""
     if limit.amount is None:
         return
     spent = count_against_limit(limit, key) or 0.0
@@ -619,6 +646,8 @@ def _describe_limit_effects(key: IssuedKey, limit: KeyLimit) -> Iterator[str]:
             f"The key has already spent {format_money(spent)} of {format_exact_money(limit.amount)}, "
             f"so this limit rejects its requests {format_until_reset(resets_at)}."
         )
+    if cutoff := describe_key_cutoff(key, limit, current_time()):
+        yield f"The key {cutoff}, after which its requests are rejected."
     if key.byok.monthly and not limit.include_byok:
         yield "The limit does not count the key's BYOK spending; OpenRouter's console can change that."
 

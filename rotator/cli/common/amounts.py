@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, Literal, TypeVar
 
 import click
 
+from rotator.cli.output import echo
+from rotator.core.amounts import parse_typed_dollars
+from rotator.core.formatting import format_exact_money
 from rotator.core.target import LimitReset
 
 C = TypeVar("C", bound=Callable[..., Any])
@@ -18,6 +23,10 @@ Period = LimitReset | Literal["never"]
 
 AMOUNT_HELP = "50, 50/day, 50/week, 50/month, 50/never (a lifetime limit), or none"
 AMOUNT_ERROR = f"must be a number of US dollars with an optional period: {AMOUNT_HELP}"
+
+_SHELL_ADVICE = (
+    "A shell turns $50 into 0, so omit the dollar sign, or put the amount in single quotes"
+)
 
 _NO_LIMIT = ("none", "unlimited")
 _PERIODS: Mapping[str, Period] = {
@@ -39,10 +48,12 @@ class Amount:
     Attributes:
         dollars: the limit in US dollars, or `inf` for no limit.
         reset: the period, or None to leave the period to the command's default.
+        doubt: how the amount was read and what else may have been meant, or "" if it is clear.
     """
 
     dollars: float
     reset: Period | None = None
+    doubt: str = field(default="", compare=False)
 
     def with_reset(self, reset: Period | None) -> Amount:
         """Return the amount with the period of ``--reset``, or raise a usage error on a conflict."""
@@ -58,15 +69,52 @@ class Amount:
 
 
 def parse_amount(value: str) -> Amount:
-    """Parse ``50``, ``50/month``, ``none`` or ``unlimited``, or raise `click.BadParameter`."""
+    """Parse ``50``, ``$50/month``, ``50 USD`` or ``none``, or raise `click.BadParameter`."""
     text = value.strip().lower()
     if text in _NO_LIMIT:
         return Amount(inf)
-    number, slash, period = text.partition("/")
-    with suppress(ValueError, KeyError):
-        if 0 <= (dollars := float(number)) < inf:  # also False for NaN
-            return Amount(abs(dollars), _PERIODS[period.strip()] if slash else None)  # not -0.0
-    raise click.BadParameter(AMOUNT_ERROR)
+    number, slash, period = text.replace(" lifetime", "/lifetime").partition("/")
+    dollars, doubt = _parse_number(number.strip())
+    if dollars is None or not 0 <= dollars < inf or (slash and period.strip() not in _PERIODS):
+        raise click.BadParameter(f"{AMOUNT_ERROR}. {_SHELL_ADVICE}" if doubt else AMOUNT_ERROR)
+    doubt = doubt and f"{number} is read as {format_exact_money(abs(dollars))}. {doubt}"
+    return Amount(abs(dollars), _PERIODS.get(period.strip()), doubt)  # abs() avoids -0.0
+
+
+def _parse_number(number: str) -> tuple[float | None, str]:
+    """Return the amount or None, and what else may have been meant."""
+    if number[:1] in ("", ","):  # what a shell leaves of $5 and of $2,500
+        return None, _SHELL_ADVICE
+    doubt = _SHELL_ADVICE if re.fullmatch(r"[0.]*0\.?|0[0-9].*", number) else ""
+    try:
+        dollars = parse_typed_dollars(number)
+    except ValueError as error:
+        if not re.fullmatch("[0-9.]+", number):
+            raise click.BadParameter(f"{number} {error}") from None
+        dollars = None  # Programs pass computed amounts such as 1.250, which keep their meaning.
+        doubt = f"If the period separates thousands, write {number.replace('.', '')}"
+    with suppress(ValueError):
+        dollars = float(number)
+    return dollars, doubt
+
+
+def parse_new_limit(value: str) -> Amount:
+    """Like `parse_amount`, but refuse what only a shell makes of an amount such as ``$100``."""
+    if value.partition("/")[0] in ("00", "000"):
+        raise click.BadParameter(f"{value} is not an amount. {_SHELL_ADVICE}")
+    return parse_amount(value)
+
+
+def format_amount(dollars: float | None, reset: str | None) -> str:
+    """Return the argument that `parse_amount` reads as this limit."""
+    if dollars is None or dollars == inf:
+        return "none"
+    period = next(word for word, value in _PERIODS.items() if value == (reset or "never"))
+    return f"{dollars:.15g}/{period}"
+
+
+def print_undo(*command: str) -> None:
+    echo(f"To undo this, run: {shlex.join(command)}", wrap=False)
 
 
 def reset_option(default: str) -> Callable[[C], C]:

@@ -5,17 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from rotator.cli.output import echo
+from rotator.cli.output import WARNING_COLOR, echo
 from rotator.core.formatting import (
     format_limit,
     format_money,
     format_names,
     pluralize,
     quote_untrusted,
+    short_hash,
 )
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, label_key
+from rotator.core.spending.cutoff import describe_key_cutoff
 from rotator.core.spending.key_rule import KeyRule, RuleStep, is_at_limit
+from rotator.services.common.clock import current_time
 
 if TYPE_CHECKING:
     from rotator.services.account.key_rule import RulePreview
@@ -39,6 +42,13 @@ def print_rule_preview(preview: RulePreview, writes_per_minute: int) -> None:
             "An unmanaged key that reaches its limit is disabled until the limit resets or is "
             "raised. That also stops its BYOK and free requests."
         )
+    for name in sorted(rule.exception_names - preview.previous.exception_names):
+        echo(
+            f"Every key named {quote_untrusted(name)} is left out, including future keys of that "
+            "name. A key that is renamed loses this exception."
+        )
+    for key_hash in sorted(rule.exceptions - preview.previous.exceptions):
+        echo(f"Only the key {short_hash(key_hash)} is left out, and not a key that replaces it.")
     echo()
     print_steps(preview.steps, is_done=False, show_all=False)
     changed = {step.key.hash: step.changed_key for step in preview.steps if not step.key.disabled}
@@ -47,6 +57,7 @@ def print_rule_preview(preview: RulePreview, writes_per_minute: int) -> None:
     for key in rejected:
         spent = format_money(key.credits.get_period_amount(key.limit_reset))
         echo(f"  {label_key(key)} has spent {spent}", indent=4)
+    _print_cutoffs(preview.steps)
     for reason, keys in preview.skipped.items():
         names = _list_names(keys, 1 if parse_marker(keys[0].name) else len(keys))
         echo(f"Skips {pluralize(len(keys), 'key')} ({reason}): {names}", indent=2)
@@ -59,6 +70,21 @@ def print_rule_preview(preview: RulePreview, writes_per_minute: int) -> None:
             "keys that you have not imported. To leave a key out, add --except NAME."
         )
     echo()
+
+
+def _print_cutoffs(steps: Iterable[RuleStep]) -> None:
+    """Name each key whose usual spending will reach its new limit."""
+    cutoffs = [
+        f"{label_key(step.key)} {cutoff}"
+        for step in steps
+        if step.limit is not None
+        if (cutoff := describe_key_cutoff(step.key, step.limit, current_time()))
+    ]
+    if cutoffs:
+        echo("These keys will soon be rejected:", color=WARNING_COLOR)
+        for cutoff in cutoffs:
+            echo(f"  {cutoff}", indent=4)
+        echo("To give such a key a higher limit, run `rotator keys limit HASH AMOUNT`.")
 
 
 def print_steps(steps: Iterable[RuleStep], *, is_done: bool, show_all: bool = False) -> None:

@@ -6,7 +6,7 @@ caller must establish that no target has the key.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
@@ -27,6 +27,7 @@ class KeyRule:
 
     Attributes:
         keeps_limits: whether all limits stay as they are, as in an uninstallation.
+        written_at: when the configuration file was last changed, if that is known.
     """
 
     limit: float | None = None
@@ -34,9 +35,12 @@ class KeyRule:
     disables: bool = False
     exceptions: frozenset[str] = frozenset()
     keeps_limits: bool = False
+    exception_names: frozenset[str] = frozenset()
+    written_at: datetime = field(default=MIN_TIMESTAMP, compare=False)
 
     def covers(self, key: IssuedKey) -> bool:
-        return key.hash not in self.exceptions and parse_marker(key.name) is None
+        is_excepted = key.hash in self.exceptions or key.name in self.exception_names
+        return not is_excepted and parse_marker(key.name) is None
 
     def has_capped(self, key: IssuedKey) -> bool:
         """Return whether a key is covered, and has the default limit."""
@@ -129,14 +133,16 @@ def plan_step(
     Args:
         rule: None if this configuration has no rule. Another configuration may have one, so the
             limits stay, and a disabled key is enabled only when that is due.
-        hold: how long a change stands before a different rule may undo it.
+        hold: how long a change stands before a different rule may undo it. A rule that was written
+            after the change does not wait.
     """
     if not key.limits_known or parse_marker(key.name) is not None:
         return None
     current = _update_record(key, record, now)
     step = None
     if key.expires_at is None or now < key.expires_at:
-        is_held = bool(hold) and now - current.changed_at < hold
+        is_newer = rule is not None and current.changed_at < rule.written_at <= now
+        is_held = bool(hold) and now - current.changed_at < hold and not is_newer
         if current.state is KeyState.REVOKED and not key.disabled:
             return RuleStep(key, current, current, disabled=True)
         if rule is not None and not rule.keeps_limits and not (is_held and current.limits):
@@ -177,7 +183,8 @@ def _plan_state(
     if record.state is KeyState.DISABLED:
         has_ended = rule is not None and not (rule.disables and rule.covers(key)) and not is_held
         if has_ended or not is_at_limit(key) or has_reset(key, record.since, now):
-            return RuleStep(key, record, replace(record, state=KeyState.ENABLED), disabled=False)
+            enabled = replace(record, state=KeyState.ENABLED, since=now)
+            return RuleStep(key, record, enabled, disabled=False)
         return None
     if key.disabled or rule is None or not rule.should_disable(key):
         return None

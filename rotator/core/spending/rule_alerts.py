@@ -6,7 +6,12 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 
 from rotator.core.formatting import format_names, pluralize, short_hash
-from rotator.core.keys.model import IssuedKey, get_limit_period_start, label_key
+from rotator.core.keys.model import (
+    IssuedKey,
+    find_invalid_reason,
+    get_limit_period_start,
+    label_key,
+)
 from rotator.core.model.account_problems import AccountProblem, AlertId, ProblemKind
 from rotator.core.model.alerts import SentAlerts
 from rotator.core.scheduling.timestamps import parse_timestamp
@@ -17,15 +22,22 @@ from rotator.core.spending.key_rule import (
     KeyState,
     explain_disabled,
     has_reset,
+    is_at_limit,
 )
 
-_CAPPED_SUBJECT = "*default limit"
+_CHANGES_SUBJECT = "*default limit"
 _LISTED_UNTIL = "until "
 _MAX_LISTED_KEYS = 10
 _MAX_NEWS_AGE = timedelta(days=60)
 """Shorter than the retention of sent alerts, so that no key is listed again after that."""
 
 _OVERDUE_AFTER = timedelta(minutes=30)
+
+# OpenRouter disables exposed keys too, which rotator cannot tell from its own disabling.
+_REMEDIES = (
+    "to raise the limit, run `rotator keys limit {0} AMOUNT`. To revoke the key, run "
+    "`rotator keys disable {0}`. If it has leaked, delete it in OpenRouter's console"
+)
 
 
 def check_rule(
@@ -37,39 +49,53 @@ def check_rule(
         if not (why := explain_disabled(key, record, now)):
             continue
         name = f"{record.state} {record.since:%Y-%m-%d %H:%M:%S}"
+        advice = ""
         if record.state is KeyState.DISABLED and has_reset(key, record.since, now - _OVERDUE_AFTER):
             name += " overdue"
             why = "is still disabled, although its limit has reset: run `rotator run --once`"
+        elif record.state is KeyState.DISABLED and is_at_limit(key):
+            advice = _REMEDIES.format(short_hash(key.hash))
         subject = f"{UNMANAGED_SUBJECT_PREFIX}disabled {short_hash(key.hash)}"
         alert = AlertId(subject, name, record.since)
-        yield AccountProblem(ProblemKind.KEY_DISABLED, why, alert=alert, key=key)
+        yield AccountProblem(ProblemKind.KEY_DISABLED, why, advice, alert, key)
     if error:
         alert = AlertId("*key rule", str(now.date()), now)
         yield AccountProblem(ProblemKind.RULE_FAILED, error, alert=alert)
 
 
-def check_capped_keys(
+def check_rule_changes(
     keys: Mapping[str, IssuedKey], records: Mapping[str, KeyRecord], sent: SentAlerts, now: datetime
 ) -> Iterator[AccountProblem]:
-    """Yield today's notice about the keys that no notification has listed yet.
+    """Yield today's notice about the capped and enabled keys that no notification has listed yet.
 
     The alert is named after the day. Its second name records up to when it lists the keys.
     """
-    names = sent.get(_CAPPED_SUBJECT, {})
+    names = sent.get(_CHANGES_SUBJECT, {})
     today = str(now.date())
     marks = (name.removeprefix(_LISTED_UNTIL) for name in names if name.startswith(_LISTED_UNTIL))
     # If two daemons have left a mark, only one has sent its list.
     listed_until = min(map(parse_timestamp, marks), default=now - _MAX_NEWS_AGE)
-    capped = {
-        label_key(key): record.capped_at
-        for key in keys.values()
-        if (record := records.get(key.hash, NO_RECORD)).capped_at > listed_until
-        if record.limits and key.limit is not None
-    }
-    if not capped or today in names:
+    capped = {}
+    enabled = {}
+    for key in keys.values():
+        record = records.get(key.hash, NO_RECORD)
+        if record.capped_at > listed_until and record.limits and key.limit is not None:
+            capped[label_key(key)] = record.capped_at
+        is_enabled = record.state is KeyState.ENABLED and find_invalid_reason(key, now) is None
+        if is_enabled and record.since > listed_until:
+            enabled[label_key(key)] = record.since
+    if not (capped or enabled) or today in names:
         return
-    labels = format_names(capped, _MAX_LISTED_KEYS)
-    summary = f"{pluralize(len(capped), 'unmanaged key')} got the default limit: {labels}"
-    mark = _LISTED_UNTIL + max(capped.values()).isoformat()
-    alert = AlertId(_CAPPED_SUBJECT, today, get_limit_period_start("daily", now), mark)
-    yield AccountProblem(ProblemKind.KEYS_CAPPED, summary, alert=alert)
+    changes = {
+        "got the default limit": capped,
+        f"{'was' if len(enabled) == 1 else 'were'} enabled again": enabled,
+    }
+    summary = "; ".join(
+        f"{pluralize(len(changed), 'unmanaged key')} {change}: {format_names(changed, _MAX_LISTED_KEYS)}"
+        for change, changed in changes.items()
+        if changed
+    )
+    advice = "if an enabled key has leaked or its owner has left, delete it" if enabled else ""
+    mark = _LISTED_UNTIL + max((*capped.values(), *enabled.values())).isoformat()
+    alert = AlertId(_CHANGES_SUBJECT, today, get_limit_period_start("daily", now), mark)
+    yield AccountProblem(ProblemKind.RULE_CHANGES, summary, advice, alert)

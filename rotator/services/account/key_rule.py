@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from math import inf
 
 from rotator.config import Config, parse
-from rotator.config.toml_edit import append_element, remove_table, set_value
+from rotator.config.toml_edit import append_element, remove_table, remove_value, set_value
+from rotator.core.formatting import format_names, quote_untrusted, short_hash
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.keys.owner import KeyRole, classify_key
 from rotator.core.spending.key_rule import NO_RECORD, KeyRule, KeyState, RuleStep, preview_steps
@@ -35,6 +36,8 @@ from rotator.wiring.mode import Mode
 from rotator.wiring.removed_limits import RuleReader
 
 _TABLE = "unmanaged_keys"
+_HASHES = "exceptions"
+_NAMES = "exception_names"
 
 _SKIPPED_OWNERS = {
     KeyRole.LEFT_BEHIND: "of a removed target or another configuration",
@@ -53,12 +56,14 @@ class RuleRequest:
     reset: str | None
     over_limit: str | None
     exceptions: tuple[str, ...]
+    removed_exceptions: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class RulePreview:
     """What a rule will do. `skipped` has the other keys, by the reason."""
 
+    previous: KeyRule
     rule: KeyRule
     steps: list[RuleStep]
     skipped: dict[str, list[IssuedKey]]
@@ -68,6 +73,7 @@ class RulePreview:
 class RuleResult:
     """What was changed. `pending` and `error` are as in `RuleReport`."""
 
+    previous: KeyRule
     rule: KeyRule
     steps: list[RuleStep]
     pending: int
@@ -87,19 +93,20 @@ def change_rule(
         raise ChangeRefusedError(f"{config.source} no longer exists")
     config, text = loaded
     with open_runtime(config, Mode.READ_ACCOUNT, caller) as runtime:
-        exceptions = [
-            select_entry(runtime.issuer, reference, caller, accepts_name=True).key.hash
-            for reference in request.exceptions
-        ]
-        edited = _edit_rule(text, request, exceptions)
+        previous = config.key_rule or KeyRule()
+        keys = fetch_keys_by_hash(runtime.issuer, caller.warn)
+        edited = _edit_rule(text, request)
+        for reference in request.removed_exceptions:
+            edited = _remove_exception(edited, reference, keys.values())
+        for reference in request.exceptions:
+            edited = _add_exception(edited, *_resolve_exception(runtime, reference, keys, caller))
         if edited != text:
             ensure_replaceable(config.source)
         config = parse(edited.encode(), config.source)
         rule = config.key_rule or KeyRule()
-        if rule.limit is None and not rule.disables and exceptions:
+        if rule.limit is None and not rule.disables and request.exceptions:
             raise InvalidRequestError("--except needs a rule: add one, as in --default 50/month")
-        keys = fetch_keys_by_hash(runtime.issuer, caller.warn)
-        preview = _preview(runtime, rule, keys)
+        preview = _preview(runtime, previous, rule, keys)
         last_run, _ = read_last_run(runtime.ledgers, config.rules) or (None, "")
     confirm(preview)
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
@@ -122,7 +129,7 @@ def change_rule(
     if rule == KeyRule() and not report.pending and not report.error:
         _write(config, remove_table(edited, (_TABLE,)), edited, caller)
     steps = _list_completed_steps(preview, report)
-    return RuleResult(rule, steps, report.pending, report.error, last_run is not None)
+    return RuleResult(previous, rule, steps, report.pending, report.error, last_run is not None)
 
 
 def _list_completed_steps(preview: RulePreview, report: RuleReport) -> list[RuleStep]:
@@ -135,7 +142,7 @@ def _list_completed_steps(preview: RulePreview, report: RuleReport) -> list[Rule
     return list(steps.values())
 
 
-def _edit_rule(text: str, request: RuleRequest, exceptions: list[str]) -> str:
+def _edit_rule(text: str, request: RuleRequest) -> str:
     if request.limit == inf and _TABLE in tomllib.loads(text):
         text = remove_table(text, (_TABLE,))
     current = tomllib.loads(text).get(_TABLE, {})
@@ -146,9 +153,43 @@ def _edit_rule(text: str, request: RuleRequest, exceptions: list[str]) -> str:
     values["over_limit"] = request.over_limit or current.get("over_limit", "refuse")
     for name, value in values.items():
         text = set_value(text, (_TABLE, name), value)
-    for key_hash in dict.fromkeys(exceptions):
-        if key_hash not in current.get("exceptions", ()):
-            text = append_element(text, (_TABLE, "exceptions"), key_hash)
+    return text
+
+
+def _resolve_exception(
+    runtime: Runtime, reference: str, keys: Mapping[str, IssuedKey], caller: Caller
+) -> tuple[str, str]:
+    """Return the setting and its new element. As in `select_entry`, a hash takes precedence."""
+    is_hash = sum(key_hash.startswith(reference.lower()) for key_hash in keys) == 1
+    if not is_hash and any(key.name == reference for key in keys.values()):
+        return _NAMES, reference
+    return _HASHES, select_entry(runtime.issuer, reference, caller, accepts_name=True).key.hash
+
+
+def _add_exception(text: str, setting: str, value: str) -> str:
+    is_present = value in tomllib.loads(text)[_TABLE].get(setting, ())
+    return text if is_present else append_element(text, (_TABLE, setting), value)
+
+
+def _remove_exception(text: str, reference: str, keys: Iterable[IssuedKey]) -> str:
+    """Remove a name and the hashes of the keys with that name, or else the one matching hash."""
+    table = tomllib.loads(text)[_TABLE]
+    names = table.get(_NAMES, [])
+    hashes = [key_hash.lower() for key_hash in table.get(_HASHES, [])]
+    by_prefix = {key_hash for key_hash in hashes if key_hash.startswith(reference.lower())}
+    removed = {reference, *(key.hash for key in keys if key.name == reference)} & {*names, *hashes}
+    if not removed and len(by_prefix) != 1:
+        listed = format_names([*map(quote_untrusted, names), *map(short_hash, hashes)], 20)
+        raise InvalidRequestError(
+            f"{reference!r} does not select one exception; the rule has {listed or 'none'}"
+        )
+    for setting, values in ((_NAMES, names), (_HASHES, hashes)):
+        indexes = [index for index, value in enumerate(values) if value in (removed or by_prefix)]
+        if indexes and len(indexes) == len(values):  # 0.9.0 rejects even an empty list of names.
+            text = remove_value(text, (_TABLE, setting))
+            continue
+        for index in reversed(indexes):
+            text = remove_value(text, (_TABLE, setting, index))
     return text
 
 
@@ -164,12 +205,14 @@ def _write(config: Config, text: str, previous: str, caller: Caller) -> None:
         ) from None
 
 
-def _preview(runtime: Runtime, rule: KeyRule, keys: dict[str, IssuedKey]) -> RulePreview:
+def _preview(
+    runtime: Runtime, previous: KeyRule, rule: KeyRule, keys: dict[str, IssuedKey]
+) -> RulePreview:
     context, _ = runtime.load_targets(runtime.context())
     target_keys = find_target_keys(context)
     records = read_records(context, keys)
     now = context.clock.now()
-    preview = RulePreview(rule, [], {})
+    preview = RulePreview(previous, rule, [], {})
     for key in sorted(keys.values(), key=lambda key: (-(key.credits.monthly or 0.0), key.name)):
         record = records.get(key.hash, NO_RECORD)
         owner = classify_key(
@@ -183,7 +226,7 @@ def _preview(runtime: Runtime, rule: KeyRule, keys: dict[str, IssuedKey]) -> Rul
         elif steps := preview_steps(rule, key, record, now):
             preview.steps.extend(steps)
             continue
-        elif key.hash in rule.exceptions:
+        elif not rule.covers(key):
             reason = "excepted"
         elif find_invalid_reason(key, now) and record.state is not KeyState.DISABLED:
             reason = "disabled or expired"

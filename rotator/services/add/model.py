@@ -134,10 +134,15 @@ class PeriodChange:
 
 @dataclass(frozen=True, slots=True)
 class LimitChange:
-    """A target's new spending limit, in US dollars, and its `limit_reset`."""
+    """A target's new spending limit, in US dollars, and its `limit_reset`.
+
+    Attributes:
+        previous: the same for the limit that the configuration or the served key had before.
+    """
 
     amount: float
     reset: str
+    previous: tuple[float | None, str | None] = field(default=(None, None), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,10 +6,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from rotator.core.formatting import format_names
+from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.reasons import Reason
+from rotator.core.spending.key_rule import is_at_limit
 from rotator.errors import Problem
 from rotator.services.add.key_files import KeyFile, find_same_file
 from rotator.services.add.model import KeyMatch
@@ -80,7 +81,15 @@ class Inventory:
                 f"See `rotator status {owner}`",
             )
         if must_work and (defect := self.describe_defect(key.hash)):
-            return Problem(f"it {defect}", "Give the application a working key first")
+            advice = "Give the application a working key first"
+            if key.disabled and is_at_limit(key):
+                # The condition matters, because `keys enable` also enables a key that was revoked.
+                advice = (
+                    "If `rotator keys` says that the key is disabled because of its limit, run "
+                    f"`rotator keys enable {short_hash(key.hash)}` first. Otherwise, give the "
+                    "application a working key"
+                )
+            return Problem(f"it {defect}", advice)
         return None
 
 

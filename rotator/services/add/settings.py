@@ -16,6 +16,7 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.limit_preview import preview_served_key
+from rotator.core.spending.cutoff import describe_cutoff, estimate_daily_spend
 from rotator.core.spending.exemptions import (
     describe_exemption,
     find_ending_exemptions,
@@ -128,7 +129,9 @@ def _plan_limit(request: AddRequest, plan: TargetPlan, current: KeySettings) -> 
     reset: str | None = request.limit_reset or current.limit_reset
     if reset is None and (current.limit is not None or (key and key.limit is not None)):
         reset = (key.limit_reset if key else None) or NEVER_RESETS
-    change = LimitChange(amount, reset or _DEFAULT_LIMIT_RESET)
+    previous = next((amount for amount in amounts[1:] if amount is not None), None)
+    previous_reset = current.limit_reset or (key.limit_reset if key else None)
+    change = LimitChange(amount, reset or _DEFAULT_LIMIT_RESET, (previous, previous_reset))
     return None if (amount, change.reset) == (current.limit, current.limit_reset) else change
 
 
@@ -138,12 +141,6 @@ def list_settings_warnings(plan: AddPlan, edited: Config, text: str) -> Iterator
         if target.period is not None:
             path = ("policy", target.period.policy, "every")
             yield from find_setting_warnings(text, edited.source, path)
-        limit = target.limit
-        if limit is not None and limit.amount == 0:
-            yield (
-                "the limit is $0. If that is not intended, write the amount without a dollar sign, "
-                "because a shell turns $50 into 0"
-            )
 
 
 def add_effects(
@@ -187,6 +184,7 @@ def add_effects(
             snapshot = replace(snapshot, served_by_peers={planned.key.hash: peers})
             result = _plan_exemption(result, snapshot)
             warnings += _list_limit_warnings(result, snapshot, planned.key)
+            warnings += _forecast_cutoff(result, snapshot, planned.key)
         targets.append(result)
     return replace(plan, targets=tuple(targets), warnings=tuple(warnings))
 
@@ -222,3 +220,15 @@ def _list_limit_warnings(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -
             "rotator raises a lifetime limit only if it knows all past spending, so the key of "
             f"{plan.name} keeps its lower limit: also raise that limit at OpenRouter"
         )
+
+
+def _forecast_cutoff(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -> Iterator[str]:
+    """Yield a warning if the application's usual spending will reach its new limit."""
+    budget = build_configured_budget(snapshot, key, counted={key.hash})
+    if budget is None or plan.limit is None:
+        return
+    # Just after a rotation, only the old key shows what the application spends.
+    keys = filter(None, (lookup.key for lookup in snapshot.lookups.values()))
+    rate = max(estimate_daily_spend(key, budget.limit, snapshot.now) for key in (key, *keys))
+    if cutoff := describe_cutoff(rate, budget.reported_spent, budget.limit, snapshot.now):
+        yield f"{plan.name} {cutoff}: to prevent rejected requests, choose a higher --limit"

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 
+from rotator.core.amounts import parse_typed_dollars
 from rotator.core.customers.scheduled_settings import is_schedule, parse_schedule
 from rotator.core.customers.settings import (
     parse_access,
@@ -20,15 +21,7 @@ from rotator.secret import Secret
 BOOLEAN_COLUMNS = ("active", "suspended")
 """The names that `--map-column` accepts for a column of booleans that determines the state."""
 
-_DOLLAR_AFFIX = re.compile(r"^(?:us\$|usd|\$)\s*|\s*(?:us\$|usd|\$)$")
-_AMOUNT = re.compile(r"[0-9]+[.,]?[0-9]*|[.,][0-9]+")
-_AMBIGUOUS_AMOUNT = re.compile(r"[1-9][0-9]{0,2}[.,][0-9]{3}")
-_GROUPED_AMOUNT = re.compile(
-    r"[1-9][0-9]{0,2}(?P<mark>[.,'\u2019 \u00a0\u202f])[0-9]{3}(?:(?P=mark)[0-9]{3})*"
-    r"(?:(?!(?P=mark))[.,][0-9]+)?"
-)
 _SCIENTIFIC_NOTATION = re.compile(r"[0-9](?:\.[0-9]+)?E\+[0-9]+")
-_SCIENTIFIC_AMOUNT = re.compile(r"[0-9](?:[.,][0-9]+)?e[+-][0-9]{1,2}")
 _MASKED_KEY = re.compile(r"sk-or-[\w-]{0,40}(?:\.\.|[…*•])")
 
 KEY_DIGITS = re.compile(r"[0-9a-fA-F]{64}")
@@ -73,7 +66,7 @@ def parse_cell(name: str, cell: str) -> str | float:
         )
     if is_schedule(name, cell):
         for word in cell.split() if name == "limit" else ():
-            _parse_amount(word)  # raises an error for an ambiguous amount
+            parse_typed_dollars(word)  # raises an error for an ambiguous amount
         for _, step_value in parse_schedule(name, cell):
             parse_access(step_value) if name == "state" else parse_setting(name, step_value)
         return cell
@@ -81,28 +74,10 @@ def parse_cell(name: str, cell: str) -> str | float:
         return parse_access(cell)
     if name == "limit" and parse_relative_limit(cell) is not None:
         return cell  # rejected later, when the error can name the current limit
-    value = _parse_amount(cell) if name == "limit" else cell
+    dollars = parse_typed_dollars(cell) if name == "limit" else None
+    value = cell if dollars is None else dollars
     parse_setting(name, value)
     return value
-
-
-def _parse_amount(cell: str) -> str | float:
-    """Parse an amount of US dollars in any common number format. Return other text unchanged.
-
-    Raises:
-        ValueError: the amount is ambiguous, such as ``1,000``, which may mean 1 or 1000.
-    """
-    number = _DOLLAR_AFFIX.sub("", cell)
-    if _AMBIGUOUS_AMOUNT.fullmatch(number):
-        as_decimal, as_thousands = float(number.replace(",", ".")), re.sub("[.,]", "", number)
-        raise ValueError(
-            f"can mean {as_decimal:g} or {as_thousands}: write {as_decimal:.2f} or {as_thousands}"
-        )
-    if grouped := _GROUPED_AMOUNT.fullmatch(number):
-        number = number.replace(grouped["mark"], "")
-    elif not (_AMOUNT.fullmatch(number) or _SCIENTIFIC_AMOUNT.fullmatch(number)):
-        return cell
-    return float(number.replace(",", "."))
 
 
 def has_valid_cell(name: str, cells: Iterable[str]) -> bool:

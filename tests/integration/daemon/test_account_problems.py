@@ -136,7 +136,7 @@ ROWS = {
         "notebook. has spent 50%",
         "notification",
     ),
-    ProblemKind.KEYS_CAPPED: (set_default_limit, "got the default limit", "notification"),
+    ProblemKind.RULE_CHANGES: (set_default_limit, "got the default limit", "notification"),
 }
 """For each kind: what causes it, how to recognize it, and the views that must show it."""
 

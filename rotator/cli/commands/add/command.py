@@ -25,7 +25,15 @@ from rotator.cli.commands.add.output import (
     print_vault_preview,
     print_vault_summary,
 )
-from rotator.cli.common.amounts import AMOUNT_HELP, Amount, Period, parse_amount, reset_option
+from rotator.cli.common.amounts import (
+    AMOUNT_HELP,
+    Amount,
+    Period,
+    format_amount,
+    parse_new_limit,
+    print_undo,
+    reset_option,
+)
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import parse_duration_option
 from rotator.cli.common.outcome_output import results_exit_code
@@ -50,7 +58,7 @@ from rotator.cli.config_lookup import (
     find_default_config,
     locate_store,
 )
-from rotator.cli.output import echo, escape_controls, print_failure
+from rotator.cli.output import echo, escape_controls, print_failure, warn
 from rotator.config.parsers import parse_name
 from rotator.core.formatting import format_names
 from rotator.core.model.outcome import Outcome
@@ -154,7 +162,7 @@ class _AddCommand(click.Command):
 )
 @click.option(
     "--limit",
-    type=parse_amount,
+    type=parse_new_limit,
     metavar="AMOUNT",
     help=f"The target's spending limit in US dollars: {AMOUNT_HELP}.",
 )
@@ -242,6 +250,8 @@ def add(
         limit_reset=limit.with_reset(reset).reset if limit else reset,
     )
     session.set_up_standalone_logs()
+    if limit is not None and limit.doubt:
+        warn(limit.doubt)
     console = _TerminalConsole(
         request, yes=yes, has_config_option=source is ParameterSource.COMMANDLINE
     )
@@ -255,6 +265,7 @@ def add(
                 )
             ):
                 print_vault_summary(plan, request.config_file, console.rotator_command)
+                _print_undo_if_in_doubt(limit, plan, console.rotator_command)
                 return exit_codes.DONE
             result = add_application(request, os.environ, console, caller)
     except ManualStepsRequiredError as error:
@@ -265,11 +276,19 @@ def add(
         print_failure(str(error))
         return exit_codes.FAILURE
     print_summary(result, console.rotator_command)
+    _print_undo_if_in_doubt(limit, result.plan, console.rotator_command)
     has_problem = any(target.problem for target in result.plan.targets)
     return exit_codes.most_severe(
         results_exit_code(result.deliveries),
         exit_codes.ATTENTION if has_problem else exit_codes.DONE,
     )
+
+
+def _print_undo_if_in_doubt(amount: Amount | None, plan: AddPlan, rotator: tuple[str, ...]) -> None:
+    for target in plan.targets if amount is not None and amount.doubt else ():
+        if target.limit is not None:
+            previous = format_amount(*target.limit.previous)
+            print_undo(*rotator, "add", "--name", target.name, "--limit", previous)
 
 
 def _may_be_secret(argument: str) -> bool:

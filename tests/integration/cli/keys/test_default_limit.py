@@ -109,7 +109,7 @@ def test_only_the_rules_own_limits_follow_it(stand: Stand, sent) -> None:
     assert run(stand, days=1) == 0
     others = {"changed": 70, "pinned": 50, "special": None, "own": 50}
     assert limits(stand) == {"plain": 70, **others}
-    assert stand.config().key_rule.exceptions == {keys["special"]}
+    assert stand.config().key_rule.exception_names == {"special"}
     set_rule(stand, "--default", "none")
     assert limits(stand) == {"plain": None, **others}
     assert stand.path.read_text() == original

@@ -89,7 +89,7 @@ def test_a_limit_that_is_already_spent_and_a_very_short_period_are_pointed_out(u
 
 
 def test_a_limit_of_zero_may_come_from_a_dollar_sign_that_the_shell_expanded(user):
-    assert "without a dollar sign" in user.add(".env", "--limit", "0")
+    assert "omit the dollar sign" in user.add(".env", "--limit", "0")
 
 
 def test_unusable_settings_change_nothing(user):

@@ -1,0 +1,33 @@
+"""Parses amounts of US dollars as people type them, for commands and imported files."""
+
+from __future__ import annotations
+
+import re
+
+_DOLLAR_AFFIX = re.compile(r"^(?:us\$|usd|\$)\s*|\s*(?:us\$|usd|\$)$")
+_AMOUNT = re.compile(r"[0-9]+[.,]?[0-9]*|[.,][0-9]+")
+_AMBIGUOUS_AMOUNT = re.compile(r"[1-9][0-9]{0,2}[.,][0-9]{3}")
+_GROUPED_AMOUNT = re.compile(
+    r"[1-9][0-9]{0,2}(?P<mark>[.,'\u2019 \u00a0\u202f])[0-9]{3}(?:(?P=mark)[0-9]{3})*"
+    r"(?:(?!(?P=mark))[.,][0-9]+)?"
+)
+_SCIENTIFIC_AMOUNT = re.compile(r"[0-9](?:[.,][0-9]+)?e[+-][0-9]{1,2}")
+
+
+def parse_typed_dollars(text: str) -> float | None:
+    """Parse an amount in lower case and any common number format. Return None for other text.
+
+    Raises:
+        ValueError: the amount is ambiguous, such as ``1,000``, which may mean 1 or 1000.
+    """
+    number = _DOLLAR_AFFIX.sub("", text)
+    if _AMBIGUOUS_AMOUNT.fullmatch(number):
+        as_decimal, as_thousands = float(number.replace(",", ".")), re.sub("[.,]", "", number)
+        raise ValueError(
+            f"can mean {as_decimal:g} or {as_thousands}: write {as_decimal:.2f} or {as_thousands}"
+        )
+    if grouped := _GROUPED_AMOUNT.fullmatch(number):
+        number = number.replace(grouped["mark"], "")
+    elif not (_AMOUNT.fullmatch(number) or _SCIENTIFIC_AMOUNT.fullmatch(number)):
+        return None
+    return float(number.replace(",", "."))
