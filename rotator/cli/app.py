@@ -28,6 +28,7 @@ from rotator.cli.config_lookup import (
     locate_user_config,
 )
 from rotator.cli.output import print_failure, print_failure_lines, reserve_stdout_for_audit, warn
+from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.errors import (
     AuditUnavailableError,
     ConfigurationError,
@@ -47,7 +48,9 @@ COMMAND_SECTIONS = {
         "add": ("add.command", "Rotate an application's key, and deliver each new key."),
         "remove": ("remove", "Stop rotating an application's key, or revoke its keys."),
         "service": ("service", "Run rotator every 15 minutes, with systemd, launchd or cron."),
+        "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
         "status": ("status", "Show each target's key, next rotation and problems."),
+        "rotate": ("rotate", "Replace a target's key now, regardless of the schedule."),
         "leaked": ("leaked.command", "Identify leaked keys, replace them and revoke them."),
     },
     "Learn": {
@@ -64,7 +67,6 @@ COMMAND_SECTIONS = {
             "Print a Vault policy with the permissions rotator needs.",
         ),
         "generate": ("generate", "Print systemd units, alert rules and configuration files."),
-        "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
         "notify": ("notify", "Set up and test notifications about problems."),
         "store": ("store", "Back up, restore or move the embedded store."),
         "uninstall": ("uninstall", "Remove rotator's state. Keys in use keep working."),
@@ -77,7 +79,6 @@ COMMAND_SECTIONS = {
         "audit": ("audit", "Check the audit trail for tampering."),
     },
     "Manage keys": {
-        "rotate": ("rotate", "Replace a target's key now, regardless of the schedule."),
         "rollback": ("rollback", "Undo a rotation: go back to the previous key."),
         "deliver": ("deliver", "Write a target's key to its files and run its hooks again."),
         "retire": ("retire", "Revoke a target's old keys now, even if they are in use."),
@@ -104,28 +105,8 @@ COMMANDS = {name: entry for section in COMMAND_SECTIONS.values() for name, entry
 COMMAND_ALIASES = {"member": "customer", "customers": "customer"}
 """Other names of commands, which help and completion do not list. `member` is a released name."""
 
-_ADVICE_BY_UNKNOWN_COMMAND = {
-    "list": (
-        "run `rotator status` to list the targets, `rotator keys` to list all keys of the "
-        "account, or `rotator customer list` to list the customers"
-    ),
-    "rename": (
-        "to rename a target, change its name in the configuration: see `rotator docs changes`"
-    ),
-    "set": (
-        "run `rotator add --name NAME` with --every or --limit to change a target, or "
-        "`rotator customer set` to change a customer"
-    ),
-    "backup": "did you mean `rotator store backup`?",
-    "restore": (
-        "run `rotator store restore` to restore a backup, or `rotator rollback` to undo a rotation"
-    ),
-    "reload": (
-        "to make the daemon reload its configuration, send it SIGHUP, for example with "
-        "`systemctl reload rotator` or `kill -HUP PID`"
-    ),
-}
-"""Advice for commands that operators expect, where the most similar name would mislead them."""
+_IS_BARE = "rotator.is_bare"
+"""Set in the context if the command line has no arguments."""
 
 _ROOT_OPTIONS = frozenset({"--config", "--log-level"})
 
@@ -214,7 +195,7 @@ def normalize_args(args: Sequence[str]) -> list[str]:
     return root_args + command_args
 
 
-class LazyCommandGroup(click.Group):
+class LazyCommandGroup(AdvisingGroup):
     """A click group that imports a command only to run it, so help and completion are fast."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -224,6 +205,7 @@ class LazyCommandGroup(click.Group):
         """
         if os.environ.get("ROTATOR_CONFIG") == "":
             ctx.fail("ROTATOR_CONFIG is empty: set it to a file, or unset it")
+        ctx.meta[_IS_BARE] = not args
         with _sanitize_click_errors():
             return super().parse_args(ctx, normalize_args(args))
 
@@ -245,6 +227,18 @@ class LazyCommandGroup(click.Group):
         _reject_empty_arguments(command)
         return command
 
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the help. Without arguments, write only what fits on one screen."""
+        if not ctx.meta.get(_IS_BARE):
+            super().format_help(ctx, formatter)
+            return
+        self.format_usage(ctx, formatter)
+        formatter.write_paragraph()
+        formatter.write_text(self.get_short_help_str(formatter.width))
+        self.format_commands(ctx, formatter)
+        formatter.write_paragraph()
+        formatter.write_text("Run `rotator --help` for all commands, examples and exit codes.")
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands before the global options, which few users need."""
         self.format_commands(ctx, formatter)
@@ -252,9 +246,9 @@ class LazyCommandGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the help's command list from `COMMAND_SECTIONS`, without importing any command."""
-        del ctx
         name_width = max(map(len, COMMANDS))
-        for title, commands in COMMAND_SECTIONS.items():
+        sections = list(COMMAND_SECTIONS.items())
+        for title, commands in sections[:2] if ctx.meta.get(_IS_BARE) else sections:
             with formatter.section(title):
                 formatter.write_dl(
                     [(name.ljust(name_width), summary) for name, (_, summary) in commands.items()]
@@ -269,23 +263,15 @@ class LazyCommandGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Return the name of the command to run, the command, and its arguments.
+        """Return the name of the command to run, the command, and its arguments."""
+        return super().resolve_command(ctx, [COMMAND_ALIASES.get(args[0], args[0]), *args[1:]])
 
-        An alias is resolved. An unknown command raises a usage error that suggests what to run.
-        """
-        name = COMMAND_ALIASES.get(args[0], args[0])
-        if name not in COMMANDS and not name.startswith("-") and not ctx.resilient_parsing:
-            from rotator.core.formatting import format_suggestion
-
-            if advice := _ADVICE_BY_UNKNOWN_COMMAND.get(name):
-                ctx.fail(f"there is no command {name!r}; {advice}")
-            customer = self.get_command(ctx, "customer")
-            if isinstance(customer, click.Group) and name in customer.commands:
-                ctx.fail(f"there is no command {name!r}; did you mean `rotator customer {name}`?")
-            ctx.fail(
-                f"there is no command {name!r}; {format_suggestion(name, COMMANDS)}".rstrip("; ")
-            )
-        return super().resolve_command(ctx, [name, *args[1:]])
+    def advise(self, ctx: click.Context, name: str) -> str:
+        advice = super().advise(ctx, name)
+        customer = None if advice else self.get_command(ctx, "customer")
+        if isinstance(customer, click.Group) and name in customer.commands:
+            return f"did you mean `rotator customer {name}`?"
+        return advice
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, and exit with the code for its result or `RotatorError`. Never returns.
@@ -413,6 +399,7 @@ def report_error(error: RotatorError) -> int:
 
 
 @click.group(
+    "rotator",
     cls=LazyCommandGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )

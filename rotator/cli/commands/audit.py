@@ -13,6 +13,7 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import pass_session, terminal_caller
 from rotator.cli.output import echo, escape_controls, print_failure, print_json, warn
+from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.core.formatting import format_names, pluralize
 from rotator.services.audit.verification import (
     AuditVerificationRequest,
@@ -25,7 +26,7 @@ _LARGE_FILE_BYTES = 50_000_000
 """The size from which verification takes about a second, and a progress bar is shown."""
 
 
-@click.group()
+@click.group(cls=AdvisingGroup)
 def audit() -> None:
     """Check the audit trail, rotator's log of every change that it makes.
 

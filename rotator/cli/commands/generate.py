@@ -10,6 +10,7 @@ import click
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import pass_session
 from rotator.cli.output import echo, print_notice, warn
+from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.services.generate.files import (
     GeneratedFile,
     read_examples,
@@ -44,7 +45,7 @@ def _output_options(command: Callable[..., int | None]) -> Callable[..., int | N
     return output(force(command))
 
 
-@click.group()
+@click.group(cls=AdvisingGroup)
 def generate() -> None:
     """Print systemd units, alert rules and configuration files.
 

@@ -53,6 +53,7 @@ from rotator.cli.output import (
     print_terminal_hint,
     warn,
 )
+from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.core.formatting import (
     format_age,
     format_exact_money,
@@ -116,7 +117,7 @@ def _parse_since(value: str) -> date | timedelta:
     )
 
 
-@click.group(invoke_without_command=True)
+@click.group(cls=AdvisingGroup, invoke_without_command=True)
 @click.option(
     "--idle",
     type=parse_duration_option,

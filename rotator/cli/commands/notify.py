@@ -12,6 +12,7 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.preview import print_rows, require_confirmation
 from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
 from rotator.cli.output import echo, print_failure, print_table, warn
+from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.config.parsers import strip_quotes
 from rotator.config.secrets import MAX_SECRET_BYTES
 from rotator.core.formatting import pluralize
@@ -30,7 +31,7 @@ from rotator.services.notify.notifications import (
 from rotator.services.schedule.secret_files import SecretEdit
 
 
-@click.group()
+@click.group(cls=AdvisingGroup)
 def notify() -> None:
     """Set up and test notifications about problems.
 

@@ -10,6 +10,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
 from rotator.cli.output import echo, print_failure, warn
+from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.secret import Secret
 from rotator.services.common.errors import CancelledError
 from rotator.services.schedule.disabled_keys import warn_about_disabled_keys
@@ -21,21 +22,7 @@ _NOT_CONFIRMED = "nothing was changed (without a terminal, add --yes)"
 _yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
-class _ServiceGroup(click.Group):
-    """Answers ``service status``, which users of systemd expect, with the command to run."""
-
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args[0] == "status" and not ctx.resilient_parsing:
-            ctx.fail(
-                "there is no command 'service status'; "
-                "`rotator status` shows when rotator last ran, and whether its schedule has stopped"
-            )
-        return super().resolve_command(ctx, args)
-
-
-@click.group(cls=_ServiceGroup)
+@click.group(cls=AdvisingGroup)
 def service() -> None:
     """Run rotator every 15 minutes, with systemd, launchd or cron.
 

@@ -26,6 +26,7 @@ from rotator.cli.output import (
     reserve_stdout_for_audit,
     warn,
 )
+from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.config import Config, load
 from rotator.core.formatting import format_names, pluralize
 from rotator.services.common.errors import CancelledError
@@ -42,7 +43,7 @@ _dry_run_option = click.option("--dry-run", is_flag=True, help="Only show what w
 _yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
-@click.group()
+@click.group(cls=AdvisingGroup)
 def store() -> None:
     """Back up, restore or move the embedded store.
 

@@ -22,6 +22,7 @@ from rotator.cli.common.options import (
     timeout_option,
 )
 from rotator.cli.common.session import pass_session, print_installation
+from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.core.customers.scheduled_settings import append_schedule_step
 from rotator.core.customers.settings import (
     DEFAULT,
@@ -36,28 +37,8 @@ from rotator.services.customers.update import CustomerUpdateRequest
 
 C = TypeVar("C", bound=Callable[..., Any])
 
-_SYNONYMS_OF_END = frozenset({"remove", "rm", "delete", "revoke"})
 
-
-class _CustomerGroup(click.Group):
-    """Points from `remove` to `end`. By spelling, click would suggest `resume`, the opposite."""
-
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Return the subcommand's name, the subcommand, and its arguments.
-
-        A synonym of `end` raises a usage error that advises using `end`.
-        """
-        if args[0] in _SYNONYMS_OF_END and not ctx.resilient_parsing:
-            advice = (
-                "to revoke the keys of a customer who has left, run `rotator customer end NAME`"
-            )
-            ctx.fail(f"there is no command {args[0]!r}; {advice}")
-        return super().resolve_command(ctx, args)
-
-
-@click.group(cls=_CustomerGroup)
+@click.group(cls=AdvisingGroup)
 def customer() -> None:
     """Manage customers, who each get their own key and spending limit.
 

@@ -28,14 +28,47 @@ def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None
         ("restore", "store restore"),
         ("rename", "docs changes"),
         ("set", "add --name NAME"),
+        ("revoke", "leaked"),
+        ("install", "service install"),
+        ("daemon", "service install"),
+        ("delete", "remove NAME"),
+        ("keys list", "keys"),
+        ("service uninstall", "service remove"),
     ],
 )
 def test_a_command_that_users_expect_suggests_the_real_command(
     stand: Stand, guess: str, command: str
 ) -> None:
-    result = stand.call(guess)
+    result = stand.call(*guess.split())
     assert result.exit_code == 2
     assert result.stderr.split("`")[1] == f"rotator {command}"
+
+
+@pytest.mark.parametrize(
+    ("typed", "suggested"),
+    [
+        ("remvoe", "remove"),
+        ("rotat", "rotate"),
+        ("Status", "status"),
+        ("keys limits", "limit"),
+        ("store backuo", "backup"),
+        ("update", None),
+        ("recover", None),
+        ("notify send", None),
+        ("store remove", None),
+    ],
+)
+def test_only_a_misspelling_gets_a_suggestion(stand: Stand, typed, suggested) -> None:
+    line = stand.call(*typed.split()).stderr.splitlines()[0]
+    assert line.partition("; ")[2] == (f'did you mean "{suggested}"?' if suggested else "")
+
+
+def test_the_command_alone_fits_a_small_terminal_and_names_the_main_job() -> None:
+    bare, whole = (CliRunner().invoke(cli, words, terminal_width=80) for words in ([], ["--help"]))
+    assert (bare.exit_code, len(bare.output.splitlines()) < 24) == (2, True)
+    for result in (bare, whole):
+        common = result.output.partition("Common commands:")[2].partition("\n\n")[0]
+        assert {"run", "rotate"} <= {line.split()[0] for line in common.strip().splitlines()}
 
 
 def test_a_member_subcommand_without_its_group_suggests_the_full_command(stand: Stand) -> None:
