@@ -47,7 +47,9 @@ def check(
     """Check the configuration, connections and permissions. Changes no key.
 
     Verifies that rotator can reach its store and OpenRouter, that it has the permissions it needs, and
-    that applications have working keys. Each failed check is followed by how to fix it.
+    that applications have working keys. Each failed check is followed by how to fix it. A line is
+    labeled `ok` if it was checked and is good, `note` if it needs no action yet or was not checked,
+    `warn` if --strict would fail, and `FAIL` otherwise.
 
     With the NAME of a target, also test that target's key against OpenRouter. This detects an
     exhausted budget of an OpenRouter workspace or guardrail.
@@ -102,7 +104,7 @@ def _print_overview(results: Sequence[CheckResult]) -> None:
     warnings = [result for result in results if result.ok and result.warning]
     notes = [result for result in results if result.label == "note"]
     passed = [result for result in results if result.label == "ok"]
-    routine = [result for result in passed if result.name in _ROUTINE_CHECKS and not result.hint]
+    routine = [result for result in passed if result.name in _ROUTINE_CHECKS]
     caveat = f", with {pluralize(len(warnings), 'warning')}" if warnings else ""
     echo(f"{pluralize(len(failed), 'check') if failed else 'No check'} failed{caveat}.")
     for result in (*failed, *warnings, *notes, *passed):

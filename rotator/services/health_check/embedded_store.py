@@ -51,7 +51,9 @@ class EmbeddedChecks:
     ) -> CheckResult:
         """Compare only OpenRouter's clock, which the store uses because it has none of its own."""
         if openrouter_time is None:
-            return CheckResult(checks.CLOCKS, True, "not checked: OpenRouter's time is unknown")
+            return CheckResult(
+                checks.CLOCKS, True, "not checked: OpenRouter's time is unknown", note=True
+            )
         return compare_clocks(now, {"OpenRouter": openrouter_time})
 
     def check_peer_ledgers(self, _listing: AccountListing, /) -> Iterable[CheckResult]:
@@ -79,7 +81,7 @@ def _check_database(database: Database) -> CheckResult:
         hint = "create the store's directory for the account that runs rotator, or correct `store.path`"
         return CheckResult(checks.STORE, False, detail, hint)
     detail = f"{database.path} does not exist yet; rotator will create it"
-    return CheckResult(checks.STORE, True, detail)
+    return CheckResult(checks.STORE, True, detail, note=True)
 
 
 def _check_file_system(database: Database) -> Iterator[CheckResult]:

@@ -94,7 +94,7 @@ def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckR
     in_use = fleet.policies.has_policies_in_use()
     if in_use and len(ledgers) > MAX_POLICY_LOOKUPS:
         detail = f"with more than {MAX_POLICY_LOOKUPS} targets, only the policies of named targets are checked"
-        yield CheckResult("policies", True, f"{detail}: run `rotator check NAME`")
+        yield CheckResult("policies", True, f"{detail}: run `rotator check NAME`", note=True)
 
 
 def _check_lost_settings(report: StatusReport, ledgers: dict[str, Ledger]) -> Iterator[CheckResult]:

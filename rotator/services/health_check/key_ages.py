@@ -37,7 +37,9 @@ def check_key_ages(runtime: Runtime, warn: Callable[[str], None]) -> CheckResult
         detail += f"; key ages cannot be recorded without listing every workspace: {error.summary}"
         hint = "if you need these records, use a management key that may read every workspace"
         return CheckResult(_NAME, True, detail, hint if is_hidden(error) else suggest_fix(error))
-    return CheckResult(_NAME, True, f"{detail}; the daemon or a scheduled run stores one each day")
+    return CheckResult(
+        _NAME, True, f"{detail}; the daemon or a scheduled run stores one each day", note=True
+    )
 
 
 def _read_latest_day(runtime: Runtime, warn: Callable[[str], None]) -> date | None:

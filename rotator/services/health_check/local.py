@@ -100,7 +100,9 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
         elif missing := find_missing_program(hook.call, hook.directory, hook.path):
             yield CheckResult(checks.HOOK, True, ": ".join(missing), hint, warning=True)
     if runtime.config.hooks:
-        yield CheckResult("hooks", True, "not run by this check; `rotator deliver NAME` runs them")
+        yield CheckResult(
+            "hooks", True, "not run by this check; `rotator deliver NAME` runs them", note=True
+        )
 
 
 def _check_application_files(

@@ -25,7 +25,8 @@ class CheckResult:
         hint: the next step, or "".
         warning: whether the check passed, but found something that may be unintended.
         attention: whether the operator has to act, although rotator is set up correctly.
-        note: whether the result is not simply good, but must not make `--strict` fail.
+        note: whether something was not checked or is not good, although `--strict` passes. A passing
+            result with a hint is a note anyway.
     """
 
     name: str
@@ -46,14 +47,13 @@ class CheckResult:
             problem.sentence,
             problem.advice,
             attention=is_blocking,
-            note=True,
         )
 
     @property
     def label(self) -> str:
         if not self.ok:
             return "FAIL"
-        return "warn" if self.warning else "note" if self.note else "ok"
+        return "warn" if self.warning else "note" if self.note or self.hint else "ok"
 
 
 def suggest_fix(error: ServiceError, setting: str = "the setting") -> str:

@@ -113,7 +113,7 @@ def check_served_keys(
         yield _build_warning(detail, hint)
     if not working and not problems and not counts:
         if not unadopted:
-            yield CheckResult(_CHECK_NAME, True, "none yet: see `rotator plan`")
+            yield CheckResult(_CHECK_NAME, True, "none yet: see `rotator plan`", note=True)
     elif counts or all(result.ok for result in problems):
         yield CheckResult(
             _CHECK_NAME, True, f"{format_target_count(working)} with a working key{intentional}"
@@ -270,7 +270,9 @@ def _check_named_targets(
             yield _build_warning(detail, hint)
         elif usage is not None and usage.exemption and usage.remaining:
             # Not a warning, because the target is healthy, and `--strict` must keep passing.
-            yield CheckResult(_CHECK_NAME, True, f"{name}: its key is enabled. {usage.exemption}")
+            yield CheckResult(
+                _CHECK_NAME, True, f"{name}: its key is enabled. {usage.exemption}", note=True
+            )
         elif usage is not None and not usage.remaining:
             detail = f"{name} has spent its limit"
             if usage.limit is not None:

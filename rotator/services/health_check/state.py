@@ -43,7 +43,7 @@ def check_customers(runtime: Runtime) -> Iterator[CheckResult]:
         if not customer_list.version
     ]
     missing = f"; {format_names(missing_lists)} does not exist yet" if missing_lists else ""
-    yield CheckResult("customers", True, f"{count} found{missing}")
+    yield CheckResult("customers", True, f"{count} found{missing}", note=bool(missing))
     for customer_list in runtime.customers.customer_lists():
         # The check's own name already says "customers".
         group_name = customer_list.group.name

@@ -131,11 +131,12 @@ class VaultChecks:
             hints.append(
                 "this check used up the wrapped secret id: provide a new one before the next start"
             )
+        notes: list[str] = []
         if "root" in token.policies:
-            detail += "; a daemon should not use a root token: see `rotator docs security`"
+            notes.append("a daemon should not use a root token: see `rotator docs security`")
         if auth.method == "token" and token.ttl is not None and not token.renewable:
             # Not a warning, because `check --strict` has always passed with such a token.
-            detail += "; the token cannot be renewed, so replace it before it expires"
+            notes.append("the token cannot be renewed, so replace it before it expires")
         if token.has_parent:
             hints.append(
                 "the token is revoked when its parent token expires: for a service, use `vault token create -orphan`"
@@ -146,8 +147,8 @@ class VaultChecks:
         secret_id_path = f"auth/{getattr(auth, 'mount', 'approle')}/role/{token.role}/secret-id"
         if token.expiry_error is not None:
             # Not a warning, because `check --strict` must keep passing with an earlier policy.
-            detail += (
-                f"; the secret id's expiry was not checked: {token.expiry_error}; the policy from "
+            notes.append(
+                f"the secret id's expiry was not checked: {token.expiry_error}; the policy from "
                 "`rotator vault-policy` allows the lookup"
             )
         if token.secret_id_ends is not None:
@@ -157,7 +158,15 @@ class VaultChecks:
                 hints.append(
                     f"create a new secret id before it expires: `vault write -f {secret_id_path}`"
                 )
-        return CheckResult(checks.VAULT_TOKEN, True, detail, "; ".join(hints), warning=bool(hints))
+        detail = "; ".join((detail, *notes))
+        return CheckResult(
+            checks.VAULT_TOKEN,
+            True,
+            detail,
+            "; ".join(hints),
+            warning=bool(hints),
+            note=bool(notes),
+        )
 
     def _check_capabilities(self) -> list[CheckResult]:
         """Compare the token's capabilities with the least-privilege policy, path by path.

@@ -100,8 +100,8 @@ def _check_configuration(config: Config) -> list[CheckResult]:
     if config.groups:
         summary += f" and {pluralize(len(config.groups), 'group')}"
     warnings = (CheckResult("configuration", True, text, warning=True) for text in config.warnings)
-    passed = (CheckResult("configuration", True, text) for text in (summary, *config.notes))
-    return [*passed, *warnings]
+    notes = (CheckResult("configuration", True, text, note=True) for text in config.notes)
+    return [CheckResult("configuration", True, summary), *notes, *warnings]
 
 
 def _run_online_checks(
@@ -156,7 +156,7 @@ def _check_clocks(
         store_time = runtime.ledgers.read(INSTALLATION_DOCUMENT).vault_time
     except ServiceError as error:
         hint = suggest_fix(error, runtime.config.backend.kind.state_setting)
-        return CheckResult(checks.CLOCKS, False, error.summary, hint)
+        return CheckResult(checks.CLOCKS, False, f"not checked: {error.summary}", hint)
     return store.check_clocks(now, store_time, openrouter_time)
 
 
