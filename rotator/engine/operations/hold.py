@@ -56,7 +56,7 @@ def place_hold(operation: Operation, why: str, until: datetime | None = None) ->
         if (gave_up := operation.reason_to_give_up(CLAIM_POLL_SECONDS)) is not None:
             detail = f"the hold is in place, but {busy}: {gave_up}"
             return Outcome(target.name, ResultCode.FAILED, reason=Reason.CLAIMED, detail=detail)
-        operation.report_progress(f"waiting: {busy}")
+        operation.report_wait(busy)
         operation.sleep(CLAIM_POLL_SECONDS)
 
 

@@ -52,7 +52,7 @@ class WaitReporter:
             self._operation.report_progress(self._failure_warning)
             self._failure_warning = None
         self._last_reason = reason
-        self._operation.report_progress(f"waiting: {reason}")
+        self._operation.report_wait(reason)
 
 
 def run_until(

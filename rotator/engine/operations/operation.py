@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import timedelta
 
+from rotator.core.formatting import format_age
 from rotator.core.ledger.model import Ledger
 from rotator.core.target import Target
 from rotator.engine.context import Context
@@ -65,6 +67,13 @@ class Operation:
     def report_progress(self, message: str) -> None:
         """Send a line about the target to the operator."""
         self.on_progress(f"{self.name}: {message}")
+
+    def report_wait(self, reason: str) -> None:
+        """Tell the operator what the operation waits for, and until when at most."""
+        clock = self.context.clock
+        at = clock.now() + timedelta(seconds=self.deadline - clock.monotonic())
+        until = f"until {at:%H:%M:%S} UTC, {format_age(self.timeout)} after its start"
+        self.report_progress(f"waiting: {reason.rstrip('.')}. The command keeps trying {until}.")
 
     def reason_to_give_up(self, next_wait: float) -> str | None:
         """Return why the operation must end instead of waiting for `next_wait` seconds, or None."""

@@ -209,6 +209,7 @@ def test_rotate_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand)
     result = stand.call("rotate", "billing-api", "--timeout", "10m")
     assert result.exit_code == 0, result.stderr
     assert "waiting: A change to the target is in progress." in result.stderr
+    assert re.search(r"keeps trying until \d\d:\d\d:\d\d UTC", result.stderr)
     new = stand.served()
     assert f"{old[:12]} -> {new[:12]}" in result.stdout
     assert stand.call("run", "--once").exit_code == 0
