@@ -139,9 +139,10 @@ def install_schedule(
     installed = list(list_installed(host))
     earlier = [(owner, entry) for owner, entry in installed if entry.name == job.name]
     misplaced = [(owner, entry) for owner, entry in earlier if type(owner) is not type(scheduler)]
+    missing_secrets = describe_missing_secrets(config, is_ping_replaced=ping is not None)
     warnings = [
         *_check_other_runners(config, job, host, caller, is_update=bool(earlier)),
-        *describe_missing_secrets(config, is_ping_replaced=ping is not None),
+        *missing_secrets.values(),
         *(_list_root_risks(config) if host.is_root else ()),
         *(
             f"{entry.description} runs {entry.config}, which no longer exists: "
@@ -150,6 +151,7 @@ def install_schedule(
             if not os.path.lexists(entry.config)
         ),
     ]
+    _require_credentials(scheduler, job, config, missing_secrets)
     if program.is_temporary:
         warnings.append(
             f"{job.program[0]} is in a cache, and the schedule stops working when the cache is "
@@ -182,6 +184,18 @@ def install_schedule(
         has_pinged=ping is not None and not ping_failure,
         has_destinations=bool(config.notify and config.notify.to),
     )
+
+
+def _require_credentials(
+    scheduler: Scheduler, job: Job, config: Config, missing_secrets: Mapping[str, str]
+) -> None:
+    """Refuse before the prompt if a run cannot log in. The scheduler may set the variable itself."""
+    if not (needed := missing_secrets.keys() & dict(credential_sources(config))):
+        return
+    results = next(_parse_checks(scheduler.run_verification(job).splitlines()), [])
+    if failed := needed & {check["name"] for check in results if not check["ok"]}:
+        causes = "; ".join(missing_secrets[setting] for setting in sorted(failed))
+        raise SchedulerError(f"no schedule was installed or changed. {causes}")
 
 
 def _verify_and_install(scheduler: Scheduler, job: Job, config: Config) -> tuple[str, ...]:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.adapters.notify import find_ping_url_problem
 from rotator.config import Config, SecretResolver
+from rotator.config.generator import render_string
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
 from rotator.services.common.config_file import ensure_replaceable
@@ -73,15 +74,26 @@ def plan_ping(config: Config, url: Secret) -> SecretEdit:
     return edit
 
 
-def describe_missing_secrets(config: Config, *, is_ping_replaced: bool) -> Iterator[str]:
-    """Yield a warning for each other secret that a run needs, and that only this process has."""
+def describe_missing_secrets(config: Config, *, is_ping_replaced: bool) -> dict[str, str]:
+    """Return, by setting, advice for each other secret that a run needs and only this process has."""
+    advice = {}
     for path, source in find_secret_references(config).items():
         is_moved = path == _MANAGEMENT_KEY and source.env is not None
         is_moved |= path == _PING and is_ping_replaced
         is_used = path[0] != "http"  # only the daemon serves HTTP
-        if is_used and not is_moved and (source.env or source.credential):
-            missing = f"variable {source.env}" if source.env else f"credential {source.credential}"
-            yield (
-                f"{format_setting(path)}: a scheduled run does not have the {missing}: save the "
-                'secret in a private file, and refer to it with { file = "/PATH" }'
-            )
+        if not is_used or is_moved or not (source.env or source.credential):
+            continue
+        setting = format_setting(path)
+        file = locate_key_directory() / f"{config.instance}-{setting.replace('.', '-')}"
+        missing = f"credential {source.credential}"
+        command = ""
+        if source.env:
+            missing = f"variable {source.env}"
+            save = f"printenv {shlex.quote(source.env)} > {shlex.quote(str(file))}"
+            command = f" with `(umask 077; mkdir -p {shlex.quote(str(file.parent))}; {save})`"
+        advice[setting] = (
+            f"{setting}: a scheduled run does not have the {missing}. Save the secret in a private "
+            f"file{command}, and change that setting in {config.source} to "
+            f"`{{ file = {render_string(file)} }}`"
+        )
+    return advice

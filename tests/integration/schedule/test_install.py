@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import stat
+import subprocess
 from datetime import timedelta
 
 import pytest
@@ -119,6 +120,20 @@ def test_a_missing_login_is_named_and_fails_the_verification(stand, machine) -> 
     call(stand, *INSTALL)  # the operator's own choice
 
 
+def test_a_missing_login_is_refused_before_the_prompt_and_the_advice_ends_it(
+    stand, machine
+) -> None:
+    output = call(stand, "service", "install", code=1)
+    assert [phrase in output for phrase in ("will be written", "export")] == [False, False]
+    command, reference = re.findall("`(.*?)`", output)
+    environment = {"PATH": os.defpath, **stand.environment}
+    subprocess.run(["/bin/sh", "-c", command], env=environment, check=True)
+    stand.path.write_text(
+        stand.path.read_text().replace('{ env = "STAND_VAULT_TOKEN" }', reference)
+    )
+    assert "verified" in call(stand, *INSTALL)
+
+
 def test_problems_that_do_not_stop_a_run_are_warnings(embedded, machine) -> None:
     hook = '[[hook]]\non = "published"\ncall = ["restart-app"]\n'
     embedded.write(more=f'[notify]\nto = [{{ env = "SLACK_URL" }}]\n{hook}')
@@ -212,6 +227,7 @@ def test_a_running_daemon_is_named_and_no_schedule_is_added(stand, machine) -> N
     assert "a daemon on web-1 already runs this configuration" in call(stand, *INSTALL, code=3)
     assert machine.entries() == {}
     record_daemon("other rules")
+    machine.crontab = f"STAND_VAULT_TOKEN={stand.sandbox.vault_token}\n".encode()
     assert "a daemon on web-1 uses the same store" in call(stand, "service", "install", code=1)
 
 
