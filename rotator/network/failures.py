@@ -103,6 +103,10 @@ def describe_network_error(
             message = f"{endpoint}: the host name cannot be resolved"
         elif isinstance(cause, ssl.SSLError) and cause.reason:
             message = f"{endpoint}: TLS failed: {cause.reason.replace('_', ' ').lower()}"
+            if cause.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+                advice = (
+                    "that port does not use TLS: check it, or use http:// for a development server"
+                )
         elif isinstance(cause, OSError) and cause.errno:
             message = f"{endpoint}: {os.strerror(cause.errno).lower()}"
             is_loopback = re.search(r"(^|/)(127\.|localhost\b|\[::1])", endpoint)

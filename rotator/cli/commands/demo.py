@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 import threading
 from contextlib import ExitStack
@@ -66,6 +67,8 @@ def demo(*, seconds: int, keep: Path | None, as_json: bool) -> int:
         if not result.problems:
             for line in ("", *NEXT_STEPS):
                 echo(line, wrap=False)
+            if shutil.which("rotator") is None:  # `make demo` installs only the dependencies
+                echo("To get the `rotator` command, first run `pipx install .` in the checkout.")
     return exit_codes.FAILURE if result.problems else exit_codes.DONE
 
 

@@ -159,12 +159,6 @@ def list_restart_warnings(command: str, key_files: Sequence[str] = ()) -> Iterat
                 "`podman-compose up -d` does nothing if only an `env_file` or a mounted file has "
                 "changed. If the application gets its key that way, add --force-recreate"
             )
-        elif keeps_containers:
-            yield (
-                "`docker compose up -d` does nothing if only a mounted file or a file in `secrets` "
-                "has changed, and with Podman also if only an `env_file` has. In those cases, add "
-                "--force-recreate"
-            )
         elif "pm2" in words and {"restart", "reload"} & words:
             yield from _list_pm2_warnings(words, key_files)
 

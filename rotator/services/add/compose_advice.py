@@ -15,6 +15,11 @@ from rotator.services.add.compose_variables import (
 )
 from rotator.services.common.hook_commands import SimpleCommand, find_compose_files
 
+_MOUNT = re.compile(
+    r"""(?m)^(secrets|configs):|\btype: *["']?bind|[-\[,] *["']?[./~$][^\s:]*:["']?/"""
+)
+"""A secret, a config or a bind mount in a Compose file."""
+
 
 def list_compose_warnings(
     command: SimpleCommand,
@@ -54,6 +59,11 @@ def list_compose_warnings(
         yield (
             f"{files[0]} builds an image, and does not name {Path(key_files[0]).name}. If that "
             "file is copied into the image, the container keeps the old key unless you add --build"
+        )
+    if key_files and _MOUNT.search(text) and "--force-recreate" not in command.words:
+        yield (
+            f"{files[0]} mounts files, and `up -d` does nothing if only such a file has changed. If "
+            f"the application reads {Path(key_files[0]).name} that way, add --force-recreate"
         )
     after_up = command.words[command.words.index("up") + 1 :]
     selects_services = (

@@ -17,6 +17,9 @@ from rotator.services.add.model import AddRequest
 from rotator.services.add.plan import find_free_name, suggest_name
 from rotator.services.common.errors import ChangeRefusedError
 
+STRIP_PASTE = "tr -d '[:space:]' | "
+"""Precedes a command that stores a pasted key. A newline would stay in the field at each rotation."""
+
 
 class ManualStepsRequiredError(Exception):
     """`add` does not add files or push commands to a configuration that uses Vault.
@@ -54,12 +57,12 @@ def explain_manual_steps(
         )
     steps = []
     if files and name not in names:
-        store_key = shlex.join(
+        store_key = STRIP_PASTE + shlex.join(
             ("vault", "kv", "put", "-cas=0", target.secret, f"{DEFAULT_FIELD}=-")
         )
         instruction = (
             "Store the application's key in Vault, unless a target has it already. Paste the key, "
-            "and press Ctrl-D. If the secret exists, Vault refuses: then replace `put -cas=0` "
+            "and press Enter and Ctrl-D. If the secret exists, Vault refuses: then replace `put -cas=0` "
             "with `patch`, which keeps its other fields:"
         )
         steps.append((instruction, store_key))

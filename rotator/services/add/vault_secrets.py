@@ -30,6 +30,7 @@ from rotator.services.add.settings import (
     plan_settings,
     require_named_target,
 )
+from rotator.services.add.vault import STRIP_PASTE
 from rotator.services.add.workflow import AddFailedError, prepare_targets, require_same_base_url
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
@@ -276,7 +277,7 @@ def _explain_missing_key(path: str, *, has_keys: bool) -> Iterator[str]:
         yield f"omit `data/` from the path: run `rotator add {mount}/{rest.removeprefix('data/')}`"
         return
     yield (
-        f"check the path. To add a key to an existing secret, run `vault kv patch {path} "
-        f"{DEFAULT_FIELD}=-`, paste the key, and press Ctrl-D. For a new secret, use "
+        f"check the path. To add a key to an existing secret, run `{STRIP_PASTE}vault kv patch {path} "
+        f"{DEFAULT_FIELD}=-`, paste the key, and press Enter and Ctrl-D. For a new secret, use "
         "`vault kv put -cas=0` instead of `vault kv patch`"
     )

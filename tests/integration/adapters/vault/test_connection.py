@@ -80,7 +80,7 @@ def test_no_library_exception_escapes_the_adapter(
     [
         ("http://127.0.0.1:{free}", "connection refused"),
         ("http://nowhere.invalid:8200", "the host name cannot be resolved"),
-        ("https://127.0.0.1:{plain}", "TLS failed"),
+        ("https://127.0.0.1:{plain}", "TLS failed: .* does not use TLS"),
     ],
 )
 def test_a_failed_connection_reports_its_cause(

@@ -73,7 +73,7 @@ def test_a_line_is_shown_without_any_secret(tmp_path, line, shown):
         ("docker compose -f a.yml restart web", "old environment"),
         ("cd x && /usr/bin/docker-compose restart", "old environment"),
         ("docker restart web", "old environment"),
-        ("docker compose up -d", "--force-recreate"),
+        ("docker compose up -d", None),
         ("podman compose up -d", "env_file"),
         ("npx pm2 reload app; pm2 save", "--update-env"),
         ("docker compose up -d --force-recreate", None),
@@ -273,3 +273,23 @@ def test_root_is_warned_about_code_that_others_can_change(
     for user, is_warned in ((0, is_risky), (1000, False)):
         monkeypatch.setattr(os, "geteuid", lambda user=user: user)
         assert ("as root" in advise(tmp_path / ".env", command, PATH=hook[2])) is is_warned
+
+
+@pytest.mark.parametrize(
+    ("service", "is_mounted"),
+    [
+        ("env_file: .env", False),
+        ("env_file: [./.env]\n    volumes: [data:/data]\n    ports: ['80:80']", False),
+        ("volumes:\n      - ./.env:/app/.env:ro", True),
+        ("volumes: ['.:/app']", True),
+        ("volumes:\n      - type: bind", True),
+        ("secrets: [key]\nsecrets:\n  key: {file: .env}", True),
+    ],
+)
+def test_only_a_project_that_mounts_files_is_told_to_force_recreation(
+    tmp_path, service, is_mounted
+):
+    (tmp_path / "compose.yaml").write_text(f"services:\n  app:\n    {service}\n")
+    (tmp_path / ".env").write_text(f"API_KEY={KEY}\n")
+    assert ("--force-recreate" in advise(tmp_path / ".env", "docker compose up -d")) == is_mounted
+    assert "mounts" not in advise(tmp_path / ".env", "docker compose up -d --force-recreate")
