@@ -100,6 +100,7 @@ def print_next_steps(
     Args:
         config_is_found: whether commands find the file without further settings.
     """
+    echo()
     echo("Next, run:")
     echo()
     if not result.state.writable and not result.has_dedicated_mount:
