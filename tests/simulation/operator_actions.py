@@ -366,6 +366,7 @@ def _enable_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
 
 
 def _delete_key(sim: Simulation, key_hash: str) -> None:
+    sim.checker.invalidated_at[key_hash] = sim.scheduler.now()
     sim.checker.usage_at_manual_delete[key_hash] = sim.account.keys[key_hash].usage or 0.0
     sim.account.remove(key_hash)
 
@@ -380,7 +381,6 @@ def _delete_served(sim: Simulation, target: Target, rng: random.Random) -> Appli
 def _delete_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     key_hash = _random_old_key(sim, target, rng)
     if key_hash is not None:
-        sim.checker.invalidated_at[key_hash] = sim.scheduler.now()
         _delete_key(sim, key_hash)
     return key_hash is not None
 

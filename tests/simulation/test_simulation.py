@@ -149,3 +149,13 @@ def test_a_late_create_is_not_compared_with_a_key_that_was_pasted_after_the_secr
     assert sim.account.deleted
     assert created.key_name not in {key.name for key in sim.account.keys.values()}
     assert sim.checker.serving["app0"] in sim.checker.console_keys
+
+
+def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is_replaced() -> None:
+    """The operator deletes app1's served key, which is also the old key that app0 returns to."""
+    sim, broken = run_scenario(generate_scenario(1798603020932))
+    assert broken is None
+    checker = sim.checker
+    (key,) = checker.usage_at_manual_delete
+    assert checker.verified_at[key] < checker.invalidated_at[key] < checker.put_at[key]
+    assert sim.account.accepts(checker.serving["app0"])
