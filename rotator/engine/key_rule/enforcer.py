@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from math import inf
 
+from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, label_key
 from rotator.core.spending.key_rule import (
     NO_RECORD,
     KeyRecord,
@@ -29,6 +30,7 @@ from rotator.errors import (
     ServiceError,
     ShutdownRequestedError,
     TransientError,
+    UnauthorizedError,
 )
 
 _HOLD = timedelta(hours=1)
@@ -36,6 +38,13 @@ _HOLD = timedelta(hours=1)
 
 _CHANGES_PER_QUOTA_SYNC = 20
 _MAX_QUIET_WAIT_SECONDS = 600.0
+
+_OUTAGE_FAILURES = 3
+"""If this many keys in a row get a server error or no response, OpenRouter counts as down."""
+
+_MIN_PAUSE_SECONDS = 10.0
+_MIN_PATIENCE_SECONDS = 120.0
+"""Even a short pass retries a key this long after a 429, because limits apply to a minute."""
 
 _SCAN_LIFETIME_FACTOR = 10
 """A scan of the targets is used for this many times its duration, which bounds the store's load."""
@@ -48,7 +57,7 @@ class RuleReport:
     Attributes:
         skipped: the keys that a target has, or whose change OpenRouter has rejected.
         pending: how many keys still need a step.
-        error: the last failure, or "".
+        error: what ended the pass, or else the keys that failed, or "".
     """
 
     keys: dict[str, IssuedKey] = field(default_factory=dict)
@@ -87,6 +96,7 @@ class RuleEnforcer:
         self._target_keys: Mapping[str, str] = {}
         self._rescan_at = -inf
         self._may_forget = False
+        self._key_errors: dict[str, ServiceError] = {}
 
     def run(
         self,
@@ -119,15 +129,7 @@ class RuleEnforcer:
                 if self._may_forget or record.state is KeyState.DISABLED
             ]
             report.pending = len(due)
-            deadline = inf
-            finish_key = start_task(len(due))
-            for key_hash in due:
-                if context.is_stopping() or context.clock.monotonic() > deadline:
-                    break
-                self._try_advance(key_hash)
-                finish_key()
-                # The first key does not count, because it includes the scan of the targets.
-                deadline = min(deadline, context.clock.monotonic() + seconds)
+            self._advance_all(due, seconds, start_task(len(due)))
         except (ShutdownRequestedError, _BusyError):
             pass
         except (ServiceError, AuditUnavailableError, UnknownOwnersError) as error:
@@ -150,15 +152,64 @@ class RuleEnforcer:
                 ranks[key_hash] = (step.disabled is None, -(key.credits.monthly or 0.0), key_hash)
         return sorted(ranks, key=ranks.__getitem__)
 
-    def _try_advance(self, key_hash: str) -> None:
-        try:
-            if self._advance(key_hash):
-                self._report.pending -= 1
-        except RejectedError as error:
-            if error.is_store_error:
-                raise
-            self._report.error = str(error)  # One key must not keep the others unlimited.
-            self._report.skipped.add(key_hash)
+    def _advance_all(self, due: list[str], seconds: float, finish_key: Callable[[], None]) -> None:
+        """Advance the keys in order. One key's error must not keep the others unlimited."""
+        context = self._context
+        patience = min(max(seconds, _MIN_PATIENCE_SECONDS), _MAX_QUIET_WAIT_SECONDS)
+        deadline = inf
+        failures = 0
+        for key_hash in due:
+            is_late = context.clock.monotonic() > deadline
+            if is_late or context.is_stopping() or failures == _OUTAGE_FAILURES:
+                break
+            try:
+                if self._advance_with_retries(key_hash, patience, deadline):
+                    self._report.pending -= 1
+                failures = 0
+            except ServiceError as error:
+                if _affects_all_keys(error):
+                    raise
+                self._report_key_error(key_hash, error)
+                is_refusal = isinstance(error, RejectedError) or error.status == 409
+                failures = 0 if is_refusal else failures + 1
+            finish_key()
+            # The first key does not count, because it includes the scan of the targets.
+            deadline = min(deadline, context.clock.monotonic() + seconds)
+
+    def _report_key_error(self, key_hash: str, error: ServiceError) -> None:
+        report = self._report
+        if isinstance(error, RejectedError):
+            report.skipped.add(key_hash)
+        key = report.keys.get(key_hash)
+        self._key_errors[label_key(key) if key else short_hash(key_hash)] = error
+        first, *others = self._key_errors
+        report.error = f"key {first}: {self._key_errors[first]}"
+        if others:
+            report.error += f" (also failed: {format_names(others)})"
+
+    def _advance_with_retries(self, key_hash: str, patience: float, deadline: float) -> bool:
+        """Advance a key, and wait out each 429. One that outlasts `patience` seconds is raised."""
+        context = self._context
+        clock = context.clock
+        give_up_at = clock.monotonic() + patience
+        while not context.is_stopping():
+            try:
+                return self._advance(key_hash)
+            except TransientError as error:
+                if error.is_store_error or not error.pauses_writes:
+                    raise
+                # The limiter has a pause only after a write, and does not apply it to disabling.
+                pause = (context.rate_limiter.throttled_until() or clock.now()) - clock.now()
+                wait = max(pause.total_seconds(), error.retry_after or _MIN_PAUSE_SECONDS)
+                if (retry_at := clock.monotonic() + wait) > give_up_at:
+                    raise
+            # Without any progress, a quiet end would hide a 429 that never ends.
+            if retry_at > deadline and self._report.steps:
+                raise _BusyError
+            with context.show_wait("waiting for OpenRouter's rate limit"):
+                while clock.monotonic() < retry_at and not context.is_stopping():
+                    clock.sleep(1.0)
+        return False
 
     def _advance(self, key_hash: str) -> bool:
         """Take a key's steps. Return False if another process is changing the key."""
@@ -230,5 +281,11 @@ class RuleEnforcer:
             raise _BusyError from None
 
 
+def _affects_all_keys(error: ServiceError) -> bool:
+    """Return whether the store, the management key, a rate limit or the daily quota has failed."""
+    is_limited = error.status == 429 or (error.retry_after or 0.0) > _MAX_QUIET_WAIT_SECONDS
+    return is_limited or error.is_store_error or isinstance(error, UnauthorizedError)
+
+
 class _BusyError(Exception):
-    """More urgent writes are queued, which ends the pass without a failure."""
+    """More urgent writes are queued or a 429 lasts, which ends the pass without a failure."""

@@ -166,6 +166,50 @@ def test_the_rule_needs_a_policy_that_lists_the_ledgers(stand: Stand, may_list) 
     assert facts == ((0, 5, False) if may_list else (3, None, True))
 
 
+def make_keys(stand: Stand, count: int) -> list[str]:
+    """Return the hashes of new unmanaged keys, in the order in which the rule takes them."""
+    keys = [make_key(stand, f"key {number}") for number in range(count)]
+    for number, key in enumerate(keys):
+        stand.sandbox.account.spend(key, count - number)
+    return keys
+
+
+def fail_changes(stand: Stand, key: str = "*", **how) -> None:
+    how = {"kind": FaultKind.ERROR, "count": None, **how}
+    stand.sandbox.faults.add(Fault(method="PATCH", path=f"*/keys/{key}", **how))
+
+
+@pytest.mark.usefixtures("instant_sleep")
+@pytest.mark.parametrize(("status", "failing"), [(403, 3), (409, 3), (500, 2), (504, 1)])
+def test_failing_keys_are_named_and_do_not_stop_the_rule(
+    stand: Stand, sent, status, failing
+) -> None:
+    keys = make_keys(stand, failing + 1)
+    for key in keys[:failing]:
+        fail_changes(stand, key, status=status)
+    result = stand.call("keys", "limit", "--default", "50/month", "--yes")
+    assert result.exit_code == 1
+    assert [key[:12] in result.stderr for key in keys] == [True] * failing + [False]
+    assert [stand.issued()[key]["limit"] for key in keys] == [None] * failing + [50]
+    assert run(stand, hours=1) == 3
+    assert f'{keys[0][:12]} "key 0"' in sent[0]
+    stand.sandbox.faults.clear()
+    assert (run(stand, hours=1), set(limits(stand).values())) == (0, {50})
+
+
+@pytest.mark.usefixtures("instant_sleep")
+@pytest.mark.parametrize("is_scheduled", [False, True])
+def test_the_rule_waits_out_a_rate_limit(stand: Stand, sent, is_scheduled) -> None:
+    make_keys(stand, 7)
+    stand.sandbox.account.calls_per_minute["PATCH /keys/{hash}"] = 3
+    if is_scheduled:
+        stand.write((), more="[unmanaged_keys]\nlimit = 50\n")
+        assert run(stand) == 0
+    else:
+        set_rule(stand, "--default", "50/month")
+    assert set(limits(stand).values()) == {50}
+
+
 def test_each_capped_key_is_listed_once_in_a_daily_notification(stand: Stand, sent) -> None:
     set_rule(stand, *DISABLING)
     names = ("first", "second", "third")

@@ -6,6 +6,7 @@ import itertools
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from math import inf
 
 import pytest
 
@@ -166,6 +167,65 @@ def test_a_key_that_cannot_be_enabled_is_reported() -> None:
     problems = check_rule(report.keys, report.records, report.error, account.first.clock.now())
     texts = [problem.text for problem in problems if problem.alert]
     assert any(account.key[:12] in text and "still disabled" in text for text in texts)
+
+
+def make_many_keys(kind: Kind, call: str, *, after: int = 0) -> Account:
+    """Return an account with ten more keys, in which a call fails after `after` successes."""
+    account = Account()
+    account.rule = KeyRule(100.0, "daily")
+    for number in range(10):
+        account.keys.make(NewKeySpec(f"key {number}"))
+    faults = account.first.faults
+    faults.choose = lambda service, name, _: (
+        kind if f"{service}.{name}" == call and faults.calls.count(call) > after else None
+    )
+    return account
+
+
+@pytest.mark.parametrize(
+    ("kind", "call", "attempts"),
+    [
+        (Kind.ERROR, "openrouter.get", 3),
+        (Kind.ERROR, "openrouter.limit", 3),
+        (Kind.NO_EFFECT_LOST, "openrouter.limit", 3),
+        (Kind.UNAUTHORISED, "openrouter.limit", 1),
+        (Kind.ERROR, "vault.write_ledger", 1),
+    ],
+)
+def test_an_outage_ends_the_pass(kind, call, attempts) -> None:
+    account = make_many_keys(kind, call)
+    report = account.run(account.first)
+    assert (len(account.first.faults.hit), bool(report.error)) == (attempts, True)
+
+
+@pytest.mark.parametrize("call", ["openrouter.get", "openrouter.limit"])
+@pytest.mark.parametrize(("seconds", "patience"), [(30, 120), (300, 300), (inf, 600)])
+def test_a_rate_limit_that_never_ends_is_reported(call, seconds, patience) -> None:
+    account = make_many_keys(Kind.LIMITED, call)
+    started_at = account.clock.monotonic()
+    enforcer = RuleEnforcer(account.first.context, lambda: account.rule)
+    report = enforcer.run(dict(account.keys.keys), seconds=seconds)
+    assert report.error
+    assert patience - 10 <= account.clock.monotonic() - started_at <= patience
+
+
+def test_a_rate_limit_at_the_end_of_a_pass_leaves_the_keys_to_the_next_one() -> None:
+    account = make_many_keys(Kind.LIMITED, "openrouter.limit", after=2)
+    started_at = account.clock.monotonic()
+    enforcer = RuleEnforcer(account.first.context, lambda: account.rule)
+    report = enforcer.run(dict(account.keys.keys), seconds=30)
+    assert (len(report.steps), bool(report.pending), report.error) == (2, True, "")
+    assert account.clock.monotonic() - started_at <= 30
+
+
+def test_a_request_to_stop_ends_the_wait_for_a_rate_limit() -> None:
+    account = make_many_keys(Kind.LIMITED, "openrouter.limit")
+    stop_at = account.clock.monotonic() + 2
+    context = replace(
+        account.first.context, is_stopping=lambda: account.clock.monotonic() >= stop_at
+    )
+    RuleEnforcer(context, lambda: account.rule).run(dict(account.keys.keys))
+    assert account.clock.monotonic() <= stop_at + 1
 
 
 def test_daemons_with_different_rules_change_a_limit_at_most_hourly() -> None:
