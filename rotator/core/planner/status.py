@@ -48,8 +48,8 @@ from rotator.core.spending.limits import build_configured_budget, build_served_k
 from rotator.core.spending.thresholds import check_limit_exhausted, check_nearly_spent
 from rotator.core.target import AccessState, Target
 
-DEFERRAL_REASONS = frozenset({Reason.CONFLICT, Reason.STOPPING, Reason.CLAIMED})
-"""Reasons that only postpone a target's work, and so are not shown as failures."""
+HIDDEN_FAILURE_REASONS = frozenset({Reason.CONFLICT, Reason.STOPPING, Reason.CLAIMED})
+"""Failures that only postpone a target's work, and so are not shown."""
 
 _OLD_KEYS_KEPT = "Old keys stay enabled until the delivery succeeds."
 
@@ -246,7 +246,7 @@ def build_target_status(
 ) -> TargetStatus:
     """Return a target's status from a snapshot and the plan that was made from it.
 
-    A failure in `DEFERRAL_REASONS` is left out. A target that shares its key or is no longer
+    A failure in `HIDDEN_FAILURE_REASONS` is left out. A target that shares its key or is no longer
     configured has no next rotation.
 
     Args:
@@ -255,7 +255,7 @@ def build_target_status(
     observed_ledger = snapshot.observed_ledger
     ledger = observed_ledger.ledger
     failure = failure or (ledger.failure if ledger is not None else None)
-    if failure is not None and failure.reason in DEFERRAL_REASONS:
+    if failure is not None and failure.reason in HIDDEN_FAILURE_REASONS:
         failure = None
     has_schedule = (
         ledger is not None
