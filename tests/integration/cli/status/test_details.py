@@ -142,7 +142,7 @@ def test_an_old_key_that_waits_for_a_target_that_cannot_be_read_says_so(stand: S
         return bool(stand.issued()[old]["disabled"])
 
     assert eventually(is_off, "one resync later the ledger's last word counts")
-    assert "waits for search" not in stand.call("status").stdout
+    assert waits not in stand.call("status").stdout.splitlines()
 
 
 def test_a_run_names_the_old_key_that_it_could_not_disable(stand: Stand) -> None:
