@@ -21,6 +21,7 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.reasons import EMERGENCY_REASONS, SCHEDULED_REASONS, Reason
 from rotator.events import (
     AccountCredit,
+    KeyDisable,
     KeyLimitSet,
     LedgerChange,
     OperatorCommand,
@@ -49,6 +50,9 @@ _KIND_BY_STEP = {
 
 An operation gets the kind of its last successful step, except that `SERVED` is never overridden.
 """
+
+_RULE_STEP = "over-limit"
+"""The step in which the rule for unmanaged keys disables or enables a key."""
 
 _EXTERNAL_CHANGES = {
     Reason.PUT_BACK: (HistoryEntryKind.PUT_BACK, "an older key was written back into the secret"),
@@ -97,6 +101,7 @@ _FAILURE_DESCRIPTIONS = {
     "enable": "a key could not be enabled",
     "delete": "an old key could not be deleted",
     "limit": "the limit could not be changed",
+    _RULE_STEP: "an unmanaged key could not be disabled or enabled",
     "withdraw": "the key could not be removed from the secret",
     AcquireClaim.audit_name: "a change could not begin",
     "file": "a file could not be updated",
@@ -189,6 +194,12 @@ class _OperationSummary:
         if result in _SUCCESS_RESULTS:
             if step == RecordSecretDrift.audit_name and reason in _EXTERNAL_CHANGES:
                 self.kind, self.sentence = _EXTERNAL_CHANGES[Reason(reason)]
+            elif step == _RULE_STEP:
+                is_disable = record["event"] == KeyDisable.name
+                self.kind = _KIND_BY_STEP["disable" if is_disable else "enable"]
+                self.key = _get_text_field(record, "key_hash")
+                key = short_hash(self.key)
+                self.sentence = f"key {key} {self.kind} by the rule for unmanaged keys"
             elif step in _KIND_BY_STEP and self.kind is not HistoryEntryKind.SERVED:
                 self.kind = _KIND_BY_STEP[step]
                 self.at = at
@@ -386,6 +397,8 @@ def _annotate_old_key_entry(entry: HistoryEntry, ledger: Ledger | None) -> Histo
 
     A disable entry also gets the key's last use, if the ledger has it.
     """
+    if entry.target is None and entry.sentence:  # a step of the rule for unmanaged keys
+        return entry
     old_keys = {key.hash: key for key in list_old_keys(ledger)} if ledger is not None else {}
     old_key = old_keys.get(entry.key or "")
     suffix = "" if entry.reason in _ROUTINE_REASONS else f". {_describe_reason(entry.reason)}"
