@@ -62,7 +62,7 @@ class KeyState(StrEnum):
     REVOKED = "revoked"
     """An operator has just revoked the key, so it is disabled again if it is found enabled."""
     IN_DOUBT = "in_doubt"
-    """The record is damaged or from a backup, so it may lack a revocation."""
+    """The record is damaged or from a backup, so it may lack a disabling or a revocation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +127,8 @@ def plan_step(
     record: KeyRecord,
     now: datetime,
     hold: timedelta = timedelta(),
+    *,
+    restored_at: datetime | None = None,
 ) -> RuleStep | None:
     """Return the next step for a key that no target has, or None if there is nothing to do.
 
@@ -135,6 +137,7 @@ def plan_step(
             limits stay, and a disabled key is enabled only when that is due.
         hold: how long a change stands before a different rule may undo it. A rule that was written
             after the change does not wait.
+        restored_at: when the records may last have been rolled back, or None.
     """
     if not key.limits_known or parse_marker(key.name) is not None:
         return None
@@ -145,6 +148,8 @@ def plan_step(
         is_held = bool(hold) and now - current.changed_at < hold and not is_newer
         if current.state is KeyState.REVOKED and not key.disabled:
             return RuleStep(key, current, current, disabled=True)
+        if rule and restored_at and _may_lack_disabling(rule, key, current, restored_at):
+            current = replace(current, state=KeyState.IN_DOUBT, since=now)
         if rule is not None and not rule.keeps_limits and not (is_held and current.limits):
             step = _plan_limit(rule, key, current, now)
         step = step or _plan_state(rule, key, current, now, is_held=is_held)
@@ -161,6 +166,19 @@ def _update_record(key: IssuedKey, record: KeyRecord, now: datetime) -> KeyRecor
         state = KeyState.UNTOUCHED
     limits = tuple(limit for limit in record.limits if limit.matches_key(key))
     return replace(record.without_claim(), limits=limits, state=state)
+
+
+def _may_lack_disabling(
+    rule: KeyRule, key: IssuedKey, record: KeyRecord, restored_at: datetime
+) -> bool:
+    """Return whether the rule may have disabled a key after the backup that has its record."""
+    # An untouched record with a time is what remains of a revocation.
+    was_enabled = record.state in (KeyState.ENABLED, KeyState.EXEMPT)
+    if not key.disabled or not (was_enabled or record.since == MIN_TIMESTAMP):
+        return False
+    changed_at = max(record.since, key.updated_at or key.created_at or MIN_TIMESTAMP)
+    # The limit may have reset since, so only the lifetime spending shows that it was reached.
+    return changed_at <= restored_at and rule.should_disable(replace(key, limit_reset=None))
 
 
 def _plan_limit(rule: KeyRule, key: IssuedKey, record: KeyRecord, now: datetime) -> RuleStep | None:

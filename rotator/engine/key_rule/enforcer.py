@@ -141,6 +141,7 @@ class RuleEnforcer:
         """Return the keys to enable or disable, and then the others, the largest spender first."""
         report = self._report
         now = self._context.clock.now()
+        restored_at = self._context.identity.adopted_until
         ranks = {}
         for key_hash in report.keys.keys() - report.skipped:
             key = report.keys[key_hash]
@@ -148,7 +149,7 @@ class RuleEnforcer:
             if self._context.fleet.index.is_tracked_by_configured_target(key_hash):
                 if record != NO_RECORD:
                     ranks[key_hash] = (False, 0.0, key_hash)
-            elif step := plan_step(rule, key, record, now, self._hold):
+            elif step := plan_step(rule, key, record, now, self._hold, restored_at=restored_at):
                 ranks[key_hash] = (step.disabled is None, -(key.credits.monthly or 0.0), key_hash)
         return sorted(ranks, key=ranks.__getitem__)
 
@@ -245,7 +246,9 @@ class RuleEnforcer:
         return True
 
     def _plan(self, key: IssuedKey, record: KeyRecord) -> RuleStep | None:
-        return plan_step(self._get_rule(), key, record, self._context.clock.now(), self._hold)
+        now = self._context.clock.now()
+        restored_at = self._context.identity.adopted_until
+        return plan_step(self._get_rule(), key, record, now, self._hold, restored_at=restored_at)
 
     def _replace_record(self, key_hash: str, new: KeyRecord) -> None:
         """Store a record, unless another process has changed it since it was read."""

@@ -312,6 +312,45 @@ def test_a_restored_backup_enables_no_key_that_was_revoked_since(embedded) -> No
     assert f"keys enable {key[:12]}" in embedded.call("status").stdout
 
 
+def test_a_key_that_was_disabled_after_the_backup_is_reported(embedded, monkeypatch) -> None:
+    messages = []
+    monkeypatch.setattr(Notifier, "send", lambda _, __, text, **___: messages.append(text))
+    with embedded.path.open("a") as file:
+        file.write('\n[notify]\nto = [{ env = "DESTINATION" }]\n')
+    embedded.environment["DESTINATION"] = "json://127.0.0.1:9/"
+    account = embedded.sandbox.account
+    runaway, idle, later = (make_key(embedded, name) for name in ("runaway", "idle", "later"))
+    set_rule(embedded, *DISABLING)
+    backup = str(embedded.folder / "backup")
+    assert embedded.call("store", "backup", backup).exit_code == 0
+    account.spend(runaway, 60)
+    account.set_disabled(idle, disabled=True)
+    run(embedded)
+    embedded.times.shift += timedelta(days=1)
+    messages.clear()
+
+    assert embedded.call("store", "restore", backup, "--yes").exit_code == 0
+    assert is_disabled(embedded, runaway)
+    assert any(f"keys enable {runaway[:12]}" in text for text in messages)
+    embedded.times.shift += timedelta(minutes=1)
+    account.spend(later, 60)
+    account.set_disabled(later, disabled=True)
+    run(embedded)
+    assert [key["name"] for key in embedded.document("status")["stopped_keys"]] == ["runaway"]
+    embedded.call("keys", "disable", runaway)
+    for _ in range(2):
+        run(embedded, hours=2)
+    assert embedded.document("status")["stopped_keys"] == []
+
+
+def test_the_history_shows_what_the_rule_has_done(stand: Stand, sent) -> None:
+    _, key = disable_at_limit(stand)
+    run(stand, days=1)
+    entries = [entry for entry in stand.document("history")["entries"] if entry["key"] == key]
+    assert [entry["what"] for entry in entries] == ["limit", "disabled", "enabled"]
+    assert f"key {key[:12]} disabled by the rule" in stand.call("history").stdout
+
+
 @pytest.mark.parametrize(
     ("command", "limit"),
     [
