@@ -33,6 +33,7 @@ from rotator.core.model.snapshot import KeyLookupResult, ObservedLedger, Observe
 from rotator.core.planner import delivery, drift, rotation
 from rotator.core.planner import plan as planning
 from rotator.core.rules import desired_state, drain, not_switched
+from rotator.core.spending import key_rule
 from rotator.core.target import AccessState, DeadlineAction, DrainPolicy, KeySettings
 from rotator.engine import reconcile
 from rotator.engine.actions import attempt as attempts
@@ -40,6 +41,7 @@ from rotator.engine.actions import deliver, recover, retire, rotate
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, Candidate
 from rotator.engine.context import Context
 from rotator.engine.fleet.key_index import KeyIndex
+from rotator.engine.key_rule import change, enforcer
 from rotator.engine.observation import key_listing, observe, resolve_plan
 from rotator.engine.observation.observe import Observation
 from rotator.engine.storage import audit
@@ -54,6 +56,7 @@ from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine import harness as harness_module
+from tests.unit.engine import key_rule_mutants
 from tests.unit.engine.baseline import baseline_calls
 from tests.unit.engine.delivery_harness import DeliveryHarness, deploy_imported_key, report_leak
 from tests.unit.engine.faults import FAULTS, converge_with_operator, ledger_removed
@@ -1019,6 +1022,36 @@ MUTANTS = {
         key_read_once_per_delivery,
         a_leak_is_reported_during_a_restart,
         "leaked from app, and is delivered",
+    ),
+    "the rule ignores targets' secrets and ledgers": Mutant(
+        lambda patch: patch.setattr(enforcer, "find_target_keys", lambda _: {}),
+        key_rule_mutants.a_secret_has_a_key_without_a_marker,
+        "changed a target's key",
+    ),
+    "the rule acts without knowing all targets": Mutant(
+        lambda patch: patch.setattr(KeyIndex, "is_complete", True),
+        key_rule_mutants.a_customer_list_is_unreadable,
+        "changed a target's key",
+    ),
+    "the rule disables keys around the reset": Mutant(
+        lambda patch: patch.setattr(key_rule, "is_near_reset", lambda *_: False),
+        key_rule_mutants.the_counters_lag_behind_the_reset,
+        "the previous period's spending",
+    ),
+    "a revocation does not cancel the enabling": Mutant(
+        lambda patch: patch.setattr(change, "cancel_enabling", no_op),
+        key_rule_mutants.a_key_is_revoked_at_its_limit,
+        "a revoked key is enabled",
+    ),
+    "a late enable of a revoked key is not undone": Mutant(
+        key_rule_mutants.late_enable_not_undone,
+        key_rule_mutants.an_enable_lands_after_a_revocation,
+        "a revoked key is enabled",
+    ),
+    "the rule forgets that it disabled a key": Mutant(
+        key_rule_mutants.disabling_not_recorded,
+        key_rule_mutants.a_key_reaches_its_limit_and_its_reset,
+        "past its reset, unreported",
     ),
 }
 """All mutants, by the description of their bug."""
