@@ -223,8 +223,8 @@ class RuleEnforcer:
         if context.clock.now() < record.claimed_until:
             return False
         if (key := context.issuer.get(key_hash)) is None:
-            report.keys.pop(key_hash, None)
-            if self._may_forget:
+            # The listing must agree, because a disabled key without its record would stay off.
+            if report.keys.pop(key_hash, None) is None and self._may_forget:
                 self._replace_record(key_hash, NO_RECORD)
             return True
         report.keys[key_hash] = key

@@ -66,6 +66,17 @@ def test_a_key_in_an_unlisted_workspace_is_enabled_and_a_deleted_key_is_forgotte
     assert read_records(context).keys() == {other}
 
 
+def test_a_listed_key_is_not_forgotten_because_one_lookup_misses_it() -> None:
+    account = Account()
+    account.converge(50, disabled=True)
+    account.begin_day(spent=0)
+    listing = dict(account.keys.keys)
+    del account.keys.keys[account.key]
+    RuleEnforcer(account.first.context, lambda: RULE).run(listing)
+    account.keys.keys.update(listing)
+    account.converge(50, disabled=False)
+
+
 def test_a_key_that_cannot_be_enabled_is_reported() -> None:
     account = Account()
     account.converge(50, disabled=True)
