@@ -29,7 +29,8 @@ exempts exactly these consequences, and nothing else:
   it, or because a key was pasted too late for the ledger to record it before the create was sent.
   That create may take effect much later, but its key is never published over the pasted key.
 
-The invariants of delivery are in `tests.unit.engine.delivery_invariants`.
+The invariants of delivery are in `tests.unit.engine.delivery_invariants`, and those of the rule for
+unmanaged keys in `tests.simulation.key_rule_invariants`.
 """
 
 from __future__ import annotations
@@ -159,6 +160,8 @@ class SimulationChecker(InvariantChecker):
         access_since: when each target was last suspended, ended or resumed.
         deactivated_at: since when each target's ledger has recorded a deactivation.
         reactivated_at: when each target's ledger last stopped recording a deactivation.
+        on_key_change: called with a hash and "limit", "disable" or "enable" before that change.
+        on_vault_change: called after each write to Vault, and after each operator action.
     """
 
     def __init__(
@@ -222,8 +225,11 @@ class SimulationChecker(InvariantChecker):
         self.resync = resync
         self.emergencies: dict[str, frozenset[str]] = {}
         self.spend_checker = SpendChecker(account, vault)
+        self.on_key_change: Callable[[str, str], None] = lambda *_: None
+        self.on_vault_change: Callable[[], None] = lambda: None
         super().__init__(account, vault, trail, targets, timedelta())
         account.on_enable = self._before_enable
+        account.on_limit = lambda key_hash: self.on_key_change(key_hash, "limit")
 
     # The true state.
 
@@ -351,6 +357,7 @@ class SimulationChecker(InvariantChecker):
             yield
         finally:
             self.in_operator_action = False
+        self.on_vault_change()
         self.record_served()
         for name in self.all_targets:
             served = self.serving.get(name)
@@ -419,6 +426,8 @@ class SimulationChecker(InvariantChecker):
                 raise BrokenInvariantError(f"{name} serves an abandoned key")
 
     def _holds_claim(self, holder: str, kinds: set[ClaimKind], intent: Event) -> bool:
+        if intent.target is None:
+            return True  # an unmanaged key has no ledger
         allowed = set(ClaimKind) if intent.name == "secret.fence" else kinds
         now, path = self.vault.now(), f"{FakeLedgers.prefix}targets/{intent.target}"
         if self._versions_restarted(path):
@@ -585,7 +594,13 @@ class SimulationChecker(InvariantChecker):
         self.exempt |= {(name, key_hash) for name in self._targets_serving(key_hash)}
         return True
 
+    def is_without_target(self) -> bool:
+        """Return whether a process sent the current change for a key that it found unmanaged."""
+        intent = self.sent.intent if self.sent is not None else None
+        return not self.in_operator_action and intent is not None and intent.target is None
+
     def _before_disable(self, key_hash: str) -> None:
+        self.on_key_change(key_hash, "disable")
         now, key = self.account.now(), self.account.keys[key_hash]
         self.simulate_usage()
         if key.disabled:
@@ -597,6 +612,10 @@ class SimulationChecker(InvariantChecker):
             self._disabled_since[key_hash] = now
         if self.leaked_from(key_hash):
             self.invalidated_at[key_hash] = now
+        if self.is_without_target():  # `on_key_change` has checked that it was a race at most
+            self.invalidated_at[key_hash] = now
+            self.exempt |= {(name, key_hash) for name in self._targets_serving(key_hash)}
+            return
         if self.in_operator_action or self._restored_since_read(key_hash):
             return
         deactivating = self._is_deactivation(key_hash)
@@ -621,6 +640,7 @@ class SimulationChecker(InvariantChecker):
 
         A served key is enabled without a claim, so the decision may be up to one claim timeout old.
         """
+        self.on_key_change(key_hash, "enable")
         if self.in_operator_action or self.sent is None or self.sent.intent is None:
             return
         self._check_not_deactivated(self.sent.intent.target or "", "enabled", self.claim_timeout)
@@ -763,6 +783,7 @@ class SimulationChecker(InvariantChecker):
 
     def _after_vault_write(self, path: str) -> None:
         self._writes += 1
+        self.on_vault_change()
         self.spend_checker.check(path)
         self.record_served()
         for target in self.targets:

@@ -20,7 +20,7 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.ports import MintedKey
 from tests.simulation import deliveries
-from tests.simulation.scenario import DELIVERY_ACTIONS, Injection, random_policy
+from tests.simulation.scenario import DELIVERY_ACTIONS, RULE_ACTIONS, Injection, random_policy
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.invariants import FIELD
 
@@ -58,6 +58,8 @@ def perform(sim: Simulation, injection: Injection) -> bool:
     match injection.name:
         case name if name in DELIVERY_ACTIONS:
             return deliveries.perform(sim, injection, target, rng)
+        case name if name in RULE_ACTIONS:
+            return sim.unmanaged.perform(name, target, rng)
         case "kill":
             _kill(sim.replicas[injection.replica], injection.seconds)
         case "suspend":

@@ -8,12 +8,13 @@ invariant checker learns what was sent before the call takes effect.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from rotator.core.keys.model import IssuedKey, KeySelfInfo, NewKeySpec, SpendCounters
+from rotator.core.keys.model import IssuedKey, KeyLimit, KeySelfInfo, NewKeySpec, SpendCounters
+from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT
 from rotator.errors import (
     AuditUnavailableError,
     CheckAndSetConflictError,
@@ -28,7 +29,7 @@ from tests.simulation.invariants import Sent
 from tests.simulation.scenario import EXTRA_FAULTS
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath
 from tests.support.fakes.issuer import FakeAccount, FakeIssuer
-from tests.support.fakes.vault import FakeSecrets, FakeVault, StoredVersion
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault, StoredVersion
 
 if TYPE_CHECKING:
     from tests.simulation.run import Process, Simulation
@@ -50,6 +51,7 @@ class SimulatedFaults(Faults):
         boot: the number of that start. A call that outlives a restart raises `ProcessDeath`.
         next_kind: the fault of the fakes to inject into the current call, or None.
         extra_fault: the entry of `EXTRA_FAULTS` to inject into the current call, or None.
+        is_in_rule: whether the calls are those of the rule for unmanaged keys, or of a revocation.
     """
 
     def __init__(self, sim: Simulation, process: Process, boot: int) -> None:
@@ -60,6 +62,7 @@ class SimulatedFaults(Faults):
         self.holder = process.holder
         self.next_kind: Kind | None = None
         self.extra_fault: str | None = None
+        self.is_in_rule = False
         self.choose = lambda *_: self.next_kind
         self.after_each = self._after_effect
 
@@ -277,6 +280,7 @@ class SimulatedAccount(FakeAccount):
     def __init__(self, now: Callable[[], datetime]) -> None:
         super().__init__(now)
         self.changes = 0
+        self.on_limit: Callable[[str], None] = lambda _: None
         self._undo: deque[tuple[datetime, str, IssuedKey | None]] = deque(maxlen=64)
 
     def make(self, new: NewKeySpec) -> MintedKey:
@@ -296,6 +300,11 @@ class SimulatedAccount(FakeAccount):
             self.changes += 1
             self._undo.append((self.now(), key_hash, before))
         return after
+
+    def set_limit(self, key_hash: str, limit: KeyLimit) -> IssuedKey:
+        if key_hash in self.keys:
+            self.on_limit(key_hash)
+        return super().set_limit(key_hash, limit)
 
     def remove(self, key_hash: str) -> None:
         before = self.keys.get(key_hash)
@@ -404,6 +413,20 @@ class VaultView:
     ) -> tuple[WrittenVersion] | None:
         """Read back a write whose response was lost."""
         return self._vault.read_back(path, data, version)
+
+
+class SimulatedLedgers(FakeLedgers):
+    """Gives the write of the daily count a name of its own, because it needs no audit intent."""
+
+    def write(self, name: str, document: Mapping[str, Any], cas: int) -> WrittenVersion:
+        if name != WRITE_COUNT_DOCUMENT:
+            return super().write(name, document, cas)
+        return self._faults.call(
+            "vault",
+            "write_count",
+            lambda: self.vault.put(self.prefix + name, dict(document), cas),
+            is_write=True,
+        )
 
 
 class SimulatedSecrets(FakeSecrets):

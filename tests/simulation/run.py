@@ -26,6 +26,7 @@ from rotator.core.scheduling.schedule import BACKOFF_CAP
 from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
+from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import observe_with_listing, poll_key_listing
 from rotator.engine.observation.known_files import have_files_changed
 from rotator.engine.observation.secret_watch import SecretChangeDetector
@@ -41,10 +42,12 @@ from rotator.events import Phase, Result
 from rotator.ports import UnsettledIntent
 from tests.simulation import deliveries, operator_actions
 from tests.simulation.invariants import COMMAND_TIMEOUT_SECONDS, OTHER, SimulationChecker
+from tests.simulation.key_rule import UnmanagedKeys
 from tests.simulation.ports import (
     SimulatedAccount,
     SimulatedFaults,
     SimulatedIssuer,
+    SimulatedLedgers,
     SimulatedSecrets,
     VaultView,
 )
@@ -53,7 +56,7 @@ from tests.simulation.scheduler import Scheduler, SkewedClock
 from tests.support.fakes.applications import FakeApplications
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Kind, ProcessDeath
-from tests.support.fakes.vault import FakeLedgers, FakeVault
+from tests.support.fakes.vault import FakeVault
 from tests.unit.engine.delivery_invariants import DeliveryChecker, format_file
 from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
@@ -109,7 +112,7 @@ class Process:
             clock=self.clock,
             issuer=SimulatedIssuer(sim, faults),
             secrets=SimulatedSecrets(view, faults),
-            ledgers=FakeLedgers(cast("FakeVault", view), faults),
+            ledgers=SimulatedLedgers(cast("FakeVault", view), faults),
             audit=FakeAudit(sim.trail, faults, self.holder),
             identity=ProcessIdentity("sim", INSTALLATION, self.holder, None, sim.adopted_until),
             settings=PlannerSettings(
@@ -250,6 +253,11 @@ class Replica(Process):
         self.resync_at = self.clock.monotonic() + interval
         for report in outcome.reports:
             self._record_report(report)
+        self._apply_rule(outcome.account, is_resync=True)
+
+    def _apply_rule(self, listing: AccountListing | None, *, is_resync: bool) -> None:
+        if self.sim.unmanaged is not None and listing is not None:
+            self.sim.unmanaged.apply_rule(self, listing, is_resync=is_resync)
 
     def _record_report(self, report: ReconcileReport) -> None:
         """Store a reconcile's failure, snapshot and wake time. An internal error fails the run."""
@@ -300,6 +308,7 @@ class Replica(Process):
                         self.context, target, observation=observation, previous_failure=failure
                     )
                 )
+        self._apply_rule(listing, is_resync=False)
 
     def _changed_secrets(self) -> Iterator[str]:
         """Yield the names of targets whose secrets or files were written by another client."""
@@ -331,6 +340,7 @@ class Simulation:
         max_reconciles: the most reconciles that any target needed to converge.
         degradations: the active service degradations, each with its end.
         history: the log of the run, as (elapsed seconds, actor, event, detail).
+        unmanaged: the keys that the rule applies to, or None if the scenario has no rule.
     """
 
     def __init__(self, scenario: Scenario) -> None:
@@ -375,6 +385,7 @@ class Simulation:
             self.checker.console_keys.add(operator_actions.console_key(self).key.hash)
             for target in scenario.targets:
                 self._import_key(target)
+        self.unmanaged = UnmanagedKeys(self) if scenario.rule is not None else None
         self.replicas = [Replica(self, number, skew) for number, skew in enumerate(scenario.skews)]
 
     def _import_key(self, target: Target) -> None:
@@ -426,7 +437,7 @@ class Simulation:
         self.calls += 1
         step = self._step(faults, label)
         due: list[Injection] = []
-        for counter in dict.fromkeys((label, step, "")):
+        for counter in (step,) if faults.is_in_rule else dict.fromkeys((label, step, "")):
             self.counts[counter] += 1
             if (counter, self.counts[counter]) in self._pending:
                 due += self._pending.pop((counter, self.counts[counter]))
@@ -453,6 +464,8 @@ class Simulation:
 
     def _step(self, faults: SimulatedFaults, label: str) -> str:
         """Return a call's row in the coverage table. Vault writes are named after their intent."""
+        if faults.is_in_rule:
+            return f"{label} (rule)"
         if label not in ("vault.write", "vault.write_ledger"):
             return label
         last = self.trail.last_event_by_writer.get(faults.process.holder)
@@ -672,6 +685,8 @@ class Simulation:
                 or self._why_not_delivered(name)
                 for name in self.checker.all_targets
             }
+            if self.unmanaged is not None:
+                pending["unmanaged keys"] = self.unmanaged.checker.why_not_converged()
             self.max_reconciles = max((self.reconciles - before).values(), default=0)
             in_flight = self.scheduler.late.effects or self.stalled_until > self.scheduler.elapsed
             open_intents = self.checker.open_intents()

@@ -13,6 +13,7 @@ from datetime import UTC, date, datetime, timedelta
 from typing import Any, Literal
 from zoneinfo import ZoneInfo
 
+from rotator.core.spending.key_rule import KeyRule
 from rotator.core.target import (
     Blackout,
     DeadlineAction,
@@ -82,6 +83,22 @@ DELIVERY_STEPS = {
 }
 """The further rows of the coverage table, which only runs with `files` or hooks reach."""
 
+RULE_STEPS = {
+    "audit.append (rule)": 80,
+    "openrouter.get (rule)": 20,
+    "openrouter.limit (rule)": 4,
+    "openrouter.disable (rule)": 4,
+    "openrouter.enable (rule)": 2,
+    "vault.list_ledgers (rule)": 8,
+    "vault.read (rule)": 12,
+    "vault.read_ledger (rule)": 200,
+    "vault.write_ledger (rule)": 30,
+}
+"""The calls of the rule for unmanaged keys and of revocations, which are not in the coverage table.
+
+They are counted apart, so that they do not take the faults that aim at the other steps.
+"""
+
 RARE_STEPS = tuple(step for step, frequency in STEPS.items() if frequency <= 9)
 """The infrequent steps, which are those where a fault can do the most damage."""
 
@@ -90,6 +107,7 @@ WRITE_CALLS = frozenset(
         "openrouter.create",
         "openrouter.disable",
         "openrouter.enable",
+        "openrouter.limit",
         "openrouter.delete",
         "vault.write",
         "vault.write_ledger",
@@ -355,9 +373,18 @@ _SETUPS = (
 )
 """The ways to deliver a target's key: the number of its files, and its `published` hooks."""
 
+RULE_ACTIONS = (
+    "revoke_unmanaged",
+    "paste_unmanaged",
+    "raise_limit",
+    "enable_unmanaged",
+    "change_rule",
+)
+"""The actions that `tests.simulation.key_rule` implements."""
+
 ALL_STEPS = STEPS | DELIVERY_STEPS
 ALL_CELLS = CELLS + DELIVERY_CELLS
-ALL_CONDITIONS = CONDITIONS + DELIVERY_CONDITIONS
+ALL_CONDITIONS = CONDITIONS + DELIVERY_CONDITIONS + tuple(("hand", name) for name in RULE_ACTIONS)
 
 DURATIONS = (3, 5, 30, 120, 200, 240, 290, 310, 600, 1800, 3600, 18000)
 _PERMANENT = (0, 0, 0, 0)
@@ -427,6 +454,7 @@ class Scenario:
         duration: the seconds during which faults are injected.
         injections: the faults, degradations, operator actions and clock changes.
         hooks: each target's hooks, by its name.
+        rule: the first rule for unmanaged keys, or None.
     """
 
     seed: int
@@ -440,6 +468,7 @@ class Scenario:
     duration: float
     injections: tuple[Injection, ...]
     hooks: Mapping[str, tuple[HookInfo, ...]] = field(default_factory=dict)
+    rule: KeyRule | None = None
 
     @property
     def last_used_is_frozen(self) -> bool:
@@ -489,7 +518,47 @@ def generate_scenario(seed: int) -> Scenario:
         duration,
         tuple(injections),
     )
-    return _add_delivery(scenario) if has_delivery(seed) else scenario
+    scenario = _add_delivery(scenario) if has_delivery(seed) else scenario
+    return _add_rule(scenario) if has_rule(seed) else scenario
+
+
+def has_rule(seed: int) -> bool:
+    """Return whether a seed runs the rule for unmanaged keys. Three of 13 seeds do."""
+    return seed % 13 in (4, 6, 8)
+
+
+def _add_rule(scenario: Scenario) -> Scenario:
+    """Return the scenario with the rule, a reset, and injections that aim at the rule's steps."""
+    rng = random.Random(f"{scenario.seed}/rule")
+    changes = [step for step, frequency in RULE_STEPS.items() if frequency <= 4]
+    injections = []
+
+    def add(category: Any, name: str, step: str, number: int) -> None:
+        target = rng.randrange(len(scenario.targets))
+        injections.append(Injection(category, name, step, number, rng.choice(DURATIONS), target))
+
+    def add_fault(step: str, number: int) -> None:
+        faults = [fault for fault in FAULTS if is_applicable(step, fault)]
+        add("fault", rng.choice(faults), step, number)
+
+    def choose_call() -> tuple[str, int]:
+        step = rng.choice(changes if rng.random() < 0.5 else tuple(RULE_STEPS))
+        return step, rng.randint(1, RULE_STEPS[step])
+
+    for _ in range(rng.choice((1, 3, 6))):
+        add_fault(*choose_call())
+    for name in rng.choices(("revoke_unmanaged", *RULE_ACTIONS), k=rng.choice((1, 2, 4))):
+        # An operator acts during a call, which a fault often delays or interrupts.
+        call = choose_call()
+        add("hand", name, *call)
+        if rng.random() < 0.5:
+            add_fault(*call)
+    return replace(
+        scenario,
+        start=scenario.start.replace(hour=20),
+        rule=KeyRule(50.0, "daily", disables=True),
+        injections=(*scenario.injections, *injections),
+    )
 
 
 def has_delivery(seed: int) -> bool:

@@ -16,7 +16,13 @@ from rotator.core.planner import plan as planning
 from rotator.core.target import KeySettings
 from rotator.events import KeyCreate, Result
 from tests.simulation.campaign import FULL_COVERAGE_SEEDS, Totals, run, run_scenario
-from tests.simulation.scenario import ALL_CELLS, ALL_CONDITIONS, Injection, generate_scenario
+from tests.simulation.scenario import (
+    ALL_CELLS,
+    ALL_CONDITIONS,
+    Injection,
+    generate_scenario,
+    has_rule,
+)
 from tests.support.paths import ROOT
 from tests.support.tiers import FULL
 from tests.unit.engine.invariants import BrokenInvariantError
@@ -159,3 +165,29 @@ def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is
     (key,) = checker.usage_at_manual_delete
     assert checker.verified_at[key] < checker.invalidated_at[key] < checker.put_at[key]
     assert sim.account.accepts(checker.serving["app0"])
+
+
+RULE_SEEDS = [seed for seed in range(1, 400) if has_rule(seed)]
+
+RULE_MUTANTS = {
+    "a revocation does not cancel the enabling": 6,
+    "the rule ignores targets' secrets and ledgers": 4,
+    "the rule forgets that it disabled a key": 4,
+}
+"""For each invariant of the rule, a mutant that violates it, and a seed to try first."""
+
+
+@pytest.mark.parametrize("name", RULE_MUTANTS)
+def test_each_invariant_of_the_rule_can_fail(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mutant = MUTANTS[name]
+    mutant.apply(monkeypatch)
+    errors = (
+        run_scenario(generate_scenario(seed))[1] for seed in (RULE_MUTANTS[name], *RULE_SEEDS)
+    )
+    assert any(mutant.expected_violation in str(error) for error in errors)
+
+
+def test_without_faults_the_rule_limits_disables_and_enables_keys() -> None:
+    sim, broken = run_scenario(replace(generate_scenario(RULE_SEEDS[0]), injections=()))
+    assert broken is None
+    assert sim.unmanaged.checker.changes.keys() == {"limit", "disable", "enable"}
