@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -39,7 +40,8 @@ class UnmanagedKeys:
         self._sim = sim
         self._rng = random.Random(f"{sim.scenario.seed}/unmanaged")
         self.rule = sim.scenario.rule
-        self.checker = RuleChecker(sim.checker)
+        steps = [abs(step.seconds) for step in sim.scenario.injections if step.category == "clock"]
+        self.checker = RuleChecker(sim.checker, timedelta(seconds=sum(steps)))
         self.values: dict[str, str] = {}
         with sim.checker.operator_action():
             for limit in (None, None, 20.0):

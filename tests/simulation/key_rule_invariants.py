@@ -7,7 +7,9 @@
 OpenRouter has no conditional requests, so the checker exempts exactly these races:
 
 * A request to enable a key outlasted its claim, and took effect after a revocation. The rule must
-  then disable the key again, if the request took effect within `LATE_REQUEST_PERIOD`.
+  then disable the key again.
+* A request took longer than `_LATE_REQUEST_PERIOD`, on a clock that may have been changed. The rule
+  cannot tell its effect from a change in the console.
 * A target received the key after the pass had begun.
 """
 
@@ -25,8 +27,8 @@ from tests.simulation.invariants import SimulationChecker
 from tests.simulation.ports import STALE_BY
 from tests.unit.engine.invariants import BrokenInvariantError
 
-LATE_REQUEST_PERIOD = timedelta(hours=1)
-"""For this long after a revocation, the rule undoes a late request to enable the key."""
+_LATE_REQUEST_PERIOD = timedelta(minutes=50)
+"""The hour for which the rule expects a late request, minus a claim and the usual skew."""
 
 _MAX_ENABLING_DELAY = timedelta(minutes=20)
 """The time from a reset until the key is due: the counters' lag, and the replicas' usual skew."""
@@ -50,9 +52,11 @@ class RuleChecker:
         changes: how many times the rule has limited, disabled and enabled a key.
     """
 
-    def __init__(self, checker: SimulationChecker) -> None:
+    def __init__(self, checker: SimulationChecker, clock_error: timedelta) -> None:
+        """`clock_error` is the sum of the scenario's clock changes."""
         self._checker = checker
         self._account = checker.account
+        self._clock_error = clock_error
         self.revoking: set[str] = set()
         self.revoked_at: dict[str, datetime] = {}
         self.off_since: dict[str, datetime] = {}
@@ -110,13 +114,16 @@ class RuleChecker:
         current = [each for each in self._passes[sent.holder] if each.began_at <= sent.at][-1]
         if (owner := self._find_owner(key_hash, current)) is not None:
             raise BrokenInvariantError(f"the rule changed a target's key: {change} for {owner}")
-        if change == "disable" and not was_off:
+        delay = now - sent.at
+        # A request is sent in the first half of its claim.
+        has_outlasted_claim = delay >= checker.claim_timeout / 2
+        is_forgotten = has_outlasted_claim and delay + self._clock_error > _LATE_REQUEST_PERIOD
+        if change == "disable" and not was_off and not is_forgotten:
             self.off_since[key_hash] = now
         if change == "enable" and (revoked_at := self.revoked_at.get(key_hash)) is not None:
-            # A request is sent in the first half of its claim.
-            if sent.at >= revoked_at or now - sent.at < checker.claim_timeout / 2:
+            if sent.at >= revoked_at or not has_outlasted_claim:
                 raise BrokenInvariantError(f"a revoked key is enabled: {key_hash[:8]}")
-            if now - revoked_at > LATE_REQUEST_PERIOD:
+            if is_forgotten:
                 self._beyond_repair.add(key_hash)
 
     def _find_due_times(self) -> dict[str, datetime]:

@@ -18,7 +18,7 @@ from rotator.core.spending.limits import count_against_limit
 from rotator.core.target import LimitReset
 
 _LATE_REQUEST_PERIOD = timedelta(hours=1)
-"""How long after a revocation an earlier request to enable the key may still take effect."""
+"""How long a request to enable or disable a key may still take effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class KeyState(StrEnum):
     REVOKED = "revoked"
     """An operator has just revoked the key, so it is disabled again if it is found enabled."""
     IN_DOUBT = "in_doubt"
-    """The record is damaged or from a backup, so it may lack a disabling or a revocation."""
+    """The record is damaged, restored or outdated, so it may lack a disabling or a revocation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +161,9 @@ def _update_record(key: IssuedKey, record: KeyRecord, now: datetime) -> KeyRecor
     state = record.state
     has_expired = key.expires_at is not None and key.expires_at <= now
     if state in (KeyState.DISABLED, KeyState.IN_DOUBT) and (has_expired or not key.disabled):
-        state = KeyState.ENABLED
+        # If a late request disables the key after all, it must not stay off unreported.
+        may_be_late = not has_expired and now - record.since <= _LATE_REQUEST_PERIOD
+        state = KeyState.IN_DOUBT if may_be_late else KeyState.ENABLED
     elif state is KeyState.REVOKED and key.disabled and now - record.since > _LATE_REQUEST_PERIOD:
         state = KeyState.UNTOUCHED
     limits = tuple(limit for limit in record.limits if limit.matches_key(key))
@@ -250,7 +252,7 @@ def explain_disabled(key: IssuedKey, record: KeyRecord, now: datetime) -> str:
     """Return why the rule has disabled a key and until when, as a sentence's predicate, or ""."""
     if key.disabled and record.state is KeyState.IN_DOUBT:
         return (
-            "stays disabled, because its record is restored or damaged, and may lack a revocation. "
+            "stays disabled, because its record is outdated or damaged, and may lack a revocation. "
             f"Unless the key was revoked, run `rotator keys enable {short_hash(key.hash)}`"
         )
     if not key.disabled or record.state is not KeyState.DISABLED:

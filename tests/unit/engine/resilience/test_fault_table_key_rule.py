@@ -15,7 +15,7 @@ from rotator.core.spending.rule_alerts import check_rule
 from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.rate_limiter import RateLimiter, WritePriority
 from rotator.engine.storage.key_records import read_records
-from tests.support.fakes.faults import Kind
+from tests.support.fakes.faults import Kind, nth
 from tests.support.tiers import FULL
 from tests.unit.engine.key_rule_harness import RULE, Account
 
@@ -77,6 +77,19 @@ def test_a_listed_key_is_not_forgotten_because_one_lookup_misses_it() -> None:
     account.converge(50, disabled=False)
 
 
+def test_a_disable_that_outlasts_its_claim_and_its_reason_is_reported() -> None:
+    account = Account()
+    account.first.faults.choose = nth("openrouter.disable", 1, Kind.VERY_LATE)
+    account.run(account.first)
+    account.rule = replace(RULE, disables=False)
+    for _ in range(2):
+        account.clock.advance(timedelta(minutes=10))
+        account.harness.late.land(account.clock.now())
+        report = account.run(account.second)
+    (problem,) = check_rule(report.keys, report.records, report.error, account.clock.now())
+    assert f"keys enable {account.key[:12]}" in problem.text
+
+
 def test_a_key_that_cannot_be_enabled_is_reported() -> None:
     account = Account()
     account.converge(50, disabled=True)
@@ -85,7 +98,7 @@ def test_a_key_that_cannot_be_enabled_is_reported() -> None:
         Kind.ERROR if service == "openrouter" else None
     )
     report = account.run(account.first)
-    problems = check_rule(report.keys, report.records, report.error, account.first.clock.now())
+    problems = check_rule(report.keys, report.records, report.error, account.clock.now())
     texts = [problem.text for problem in problems if problem.alert]
     assert any(account.key[:12] in text and "still disabled" in text for text in texts)
 
