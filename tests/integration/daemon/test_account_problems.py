@@ -11,6 +11,7 @@ import pytest
 
 from rotator.adapters.notify import Notifier
 from rotator.core.model.account_problems import ProblemKind
+from rotator.daemon import notifications
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running, wait_until_resynced, web_views
@@ -167,7 +168,21 @@ def test_each_kind_of_problem_is_shown_in_its_views(stand, sent, kind, process):
     views |= {command: stand.call(command).stdout for command in ("status", "check")}
     views["notification"] = "\n".join(sent)
     shown = {view for view, text in views.items() if re.search(pattern, text)}
-    assert shown == views.keys() & expected.split(), views
+    assert shown == views.keys() & expected.split(), str(views)
+
+
+def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(stand, sent, monkeypatch):
+    collect = notifications.collect_alerts
+
+    def collect_without_the_rule(*arguments):
+        alerts = collect(*arguments)
+        return {subject: alerts[subject] for subject in alerts if " disabled " not in subject}
+
+    monkeypatch.setattr(notifications, "collect_alerts", collect_without_the_rule)
+    with pytest.raises(AssertionError, match="'notification': ''"):
+        test_each_kind_of_problem_is_shown_in_its_views(
+            stand, sent, ProblemKind.KEY_DISABLED, view_daemon
+        )
 
 
 @pytest.mark.parametrize("kind", [ProblemKind.CREDITS_LOW, ProblemKind.UNUSUAL_SPENDING])
