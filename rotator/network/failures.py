@@ -102,8 +102,9 @@ def describe_network_error(
         elif isinstance(cause, socket.gaierror):
             message = f"{endpoint}: the host name cannot be resolved"
         elif isinstance(cause, ssl.SSLError) and cause.reason:
-            message = f"{endpoint}: TLS failed: {cause.reason.replace('_', ' ').lower()}"
-            if cause.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+            reason = cause.reason.replace("_", " ").lower()
+            message = f"{endpoint}: TLS failed: {reason}"
+            if reason in ("wrong version number", "record layer failure"):
                 advice = (
                     "that port does not use TLS: check it, or use http:// for a development server"
                 )

@@ -13,9 +13,9 @@ from rotator.cli.output import echo, print_failure, warn
 from rotator.cli.unknown_commands import AdvisingGroup
 from rotator.secret import Secret
 from rotator.services.common.errors import CancelledError
-from rotator.services.schedule.disabled_keys import warn_about_disabled_keys
 from rotator.services.schedule.install import InstallPlan, VerificationError, install_schedule
 from rotator.services.schedule.remove import remove_schedule
+from rotator.services.status.disabled_keys import warn_about_disabled_keys
 
 _NOT_CONFIRMED = "nothing was changed (without a terminal, add --yes)"
 

@@ -351,7 +351,7 @@ def test_a_limit_is_not_set_if_it_is_invalid_or_declined_or_for_a_managed_key(
     stand.call("run", "--once")
     key = make(stand.sandbox, "notebook")
     before = stand.issued()
-    for amount in ("-5", "nan", "inf", "1e6", "12,50"):
+    for amount in ("-5", "nan", "inf", "1e6", "12 EUR"):
         result = stand.call("keys", "limit", key, amount)
         assert (result.exit_code, "US dollars" in result.stderr) == (2, True), amount
     assert stand.call("keys", "limit", key, "none", "--reset", "daily").exit_code == 2
