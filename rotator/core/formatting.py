@@ -85,6 +85,12 @@ def format_limit(amount: float, reset: str | None) -> str:
     return format_exact_money(amount) + _PERIOD_SUFFIXES.get(reset, f" {reset}")
 
 
+def format_inherited_limit(amount: float, reset: str | None) -> str:
+    """Format what a new key inherits of a limit, which is not all of a lifetime limit."""
+    limit = format_limit(amount, reset)
+    return limit if reset else f"what is left of {limit}"
+
+
 def format_configured_limit(settings: KeySettings) -> str:
     """Format a configured limit like `format_limit`, or as ``unlimited``, or ``-`` if none is set.
 

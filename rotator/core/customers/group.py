@@ -229,14 +229,16 @@ class Group:
 
         This is the only place that decides which settings are sent to OpenRouter for a customer.
         """
+        limit = self._nominal_limit(customer)
         reset, guardrail = customer.limit_reset or self.key.limit_reset, self.key.guardrail
-        if reset == INHERIT_RESET:
+        if limit is None and customer.limit_reset in (None, INHERIT_RESET):
+            reset = None  # An amount that is inherited from the old key keeps its period.
+        elif reset == INHERIT_RESET:
             reset = self.key.limit_reset or NEVER_RESETS
         # If the plan is no longer configured, None leaves the key's guardrail unchanged.
         if customer.plan is not None:
             plan = self.plans.get(customer.plan)
             guardrail = None if plan is None else plan.guardrail or guardrail or ""
-        limit = self._nominal_limit(customer)
         key = replace(self.key, limit=limit, limit_reset=reset, guardrail=guardrail)
         return self._cap_key_settings(key) if customer.capped else key
 

@@ -16,7 +16,7 @@ from rotator.core.keys.marker import CUSTOMER_ID_PATTERN
 from rotator.core.target import NEVER_RESETS, AccessState, LimitReset
 
 INHERIT_RESET: Final = "group"
-"""The `limit_reset` that follows the group's period, or means a lifetime limit if it has none."""
+"""The `limit_reset` that gives a set amount the group's period, or makes it a lifetime limit."""
 
 UNLIMITED = "unlimited"
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import (
+    format_inherited_limit,
     format_limit,
     format_money,
     format_names,
@@ -48,8 +49,12 @@ def _print_list(noun: str, effect: str, lines: Sequence[str]) -> None:
 def _print_limits(keys: Sequence[ExistingKey]) -> None:
     raised: list[str] = []
     lowered: list[str] = []
+    inherited: list[str] = []
     for existing in keys:
         key = existing.key
+        if existing.target.key.limit is None and key.limit is not None:
+            reset = existing.target.key.resolve_limit_reset(key.limit_reset)
+            inherited.append(f"{existing.customer}: {format_inherited_limit(key.limit, reset)}")
         if (limit := existing.new_limit) is None:
             continue
         before = "no limit" if key.limit is None else format_limit(key.limit, key.limit_reset)
@@ -72,6 +77,7 @@ def _print_limits(keys: Sequence[ExistingKey]) -> None:
         (raised if is_raised else lowered).append(line)
     _print_list("limit", "will be raised", raised)
     _print_list("limit", "will be lowered, or get another period", lowered)
+    _print_list("limit", "will be inherited by each new key", inherited)
 
 
 def _print_expiries(keys: Sequence[ExistingKey]) -> None:

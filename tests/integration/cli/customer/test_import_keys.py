@@ -212,3 +212,23 @@ def test_check_does_not_advise_a_top_up_of_prepaid_credit_that_expires(shop):
     import_rows(shop, f"acme,{make_key(shop, 10, limit=10, limit_reset=None)},credit,,10")
     run(shop, "run", "--once")
     assert "`rotator customer set customers/acme --limit USD`" in run(shop, "check", "acme")
+
+
+@pytest.mark.parametrize(
+    ("group_key", "own_period", "cell", "shown", "expected"),
+    [
+        ("{}", "monthly", "", "acme: $50/month", (50, "monthly")),
+        ('{ limit_reset = "monthly" }', None, "", "what is left of $50 lifetime", (40, None)),
+        ("{}", "monthly", "30", "$50/month -> $30 lifetime", (20, None)),
+        ("{ limit = 30 }", "monthly", "", "$50/month -> $30 lifetime", (20, None)),
+    ],
+)
+def test_only_an_inherited_amount_inherits_its_period(
+    stand, group_key, own_period, cell, shown, expected
+):
+    stand.write([], more=f"{GROUP.partition('key = ')[0]}key = {group_key}\n")
+    key = make_key(stand, 10, limit=50, limit_reset=own_period)
+    assert shown in import_rows(stand, f"acme,{key},,,{cell}")
+    run(stand, "rotate", "acme")
+    *_, successor = stand.issued().values()
+    assert (successor["limit"], successor["limit_reset"]) == expected

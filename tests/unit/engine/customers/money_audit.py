@@ -47,6 +47,7 @@ class Owner:
         forgiven: the key with which an application had spent its limit at the adoption.
         has_lost_key: whether a key was deleted in the console, so that some spending is unknown.
         spent_late: what its later keys have spent after their replacement.
+        own_limit: the limit of an imported key, if neither a plan nor the group has one.
     """
 
     plaintext: str = field(repr=False)
@@ -59,6 +60,7 @@ class Owner:
     forgiven: str | None = None
     has_lost_key: bool = False
     spent_late: float = 0.0
+    own_limit: float | None = None
 
     @property
     def limit(self):
@@ -72,6 +74,8 @@ class AuditedShop(PaymentShop):
         self.owners = []
         super().__init__(seed, customers=0)
         self.group = replace(self.group, policies=dict.fromkeys(self.group.policies, SLOW_POLICY))
+        period = "monthly" if seed % 2 else None
+        self.group = replace(self.group, key=KeySettings(limit_reset=period), max_limit=None)
         self.groups.configure([self.group])
         self.account = self.year.account
         self.account.total_credits = 1e6
@@ -137,6 +141,14 @@ class AuditedShop(PaymentShop):
         settings = CustomerSettings(
             AccessState.ACTIVE, self.year.now, plan=plan, limit=None if owner.reset else LIMIT
         )
+        self.take_over(owner, self.group.apply_plan(settings))
+
+    def import_with_own_limit(self, owner):
+        owner.own_limit = self.account._keys[owner.keys[0]].limit
+        owner.customer = Customer(f"c{self.owners.index(owner)}", self.year.now, "default")
+        self.take_over(owner, CustomerSettings(AccessState.ACTIVE, self.year.now))
+
+    def take_over(self, owner, settings):
         imported = self.group.build_target(owner.customer.name, settings)
         key = self.context.issuer.get(owner.keys[0])
         import_key(self.context, imported, key, Secret(owner.plaintext), operator="me")
@@ -186,20 +198,26 @@ class AuditedShop(PaymentShop):
     def add_again(self, owner):
         owner.is_managed = True
         self.write(*filter(None, [owner.customer]))
-        reconcile(self.context, self.find_target(owner))
+        report = reconcile(self.context, self.find_target(owner))
+        if owner.own_limit and report.snapshot.ledger.lost_limit:
+            # A customer who returns after all keys were deleted inherits nothing, which is notified.
+            assert not any(map(self.context.issuer.get, owner.keys))
+            owner.own_limit = inf
 
     def change_hands(self):
         is_new = len(self.owners) < 6 and self.rng.random() < 0.4
         owner = self.create() if is_new else self.rng.choice(self.owners)
         if owner.name == UNMANAGED_KEYS_TARGET:
             changes = [self.adopt, self.import_, None]
+            if self.account._keys[owner.keys[0]].limit:
+                changes.append(self.import_with_own_limit)
         elif not owner.is_managed:
             changes = [self.add_again]
         else:
             changes = [self.rotate, self.rotate, self.leak, self.remove]
             if owner.application:
                 changes.append(self.rename)
-            elif owner.reset is None:
+            elif owner.reset is None and not owner.own_limit:
                 changes.append(self.buy_credit)
             if self.rng.random() < 0.3:
                 changes.append(self.delete_in_console)
@@ -213,7 +231,7 @@ class AuditedShop(PaymentShop):
             for key in owner.keys:
                 if key == owner.keys[-1] or self.rng.random() < 0.3:
                     amount = self.charge(key, self.rng.randrange(150) / 100)
-                    if key in owner.keys[1:-1]:
+                    if key in owner.keys[0 if owner.own_limit else 1 : -1]:
                         owner.spent_late += amount
         # No listing shows this key, so no report may have its spending.
         unlisted = key_hash(self.account.create_key(self.login, {"name": "job"})["key"])
@@ -249,7 +267,9 @@ class AuditedShop(PaymentShop):
         self.audit_reports(listing)
         budgets = compute_budget_usages(snapshots, listing, self.year.now)
         for owner in self.owners:
-            if owner.is_managed and not owner.has_lost_key:
+            if owner.is_managed and owner.own_limit:
+                self.audit_own_limit(owner)
+            elif owner.is_managed and not owner.has_lost_key:
                 self.audit_limit(owner, budgets[owner.name])
         self.spend()
         # Between two runs, a key may change hands before a period ends, or afterwards.
@@ -281,6 +301,19 @@ class AuditedShop(PaymentShop):
             assert missing == 0 or (missing > 0 and name in at_least), (
                 f"wrong report: {period} lacks {missing} of {name!r}"
             )
+
+    def audit_own_limit(self, owner):
+        """Each key has the whole of a periodic limit, and the remainder of a lifetime limit."""
+        if owner.own_limit == inf:
+            return
+        served = self.served(owner)
+        left = owner.own_limit - self.charged([served] if owner.reset else owner.keys, owner.reset)
+        available = self.available(served)
+        assert self.account._keys[served].limit_reset == owner.reset, f"lost its period: {owner}"
+        assert available > left - 0.01, f"rejected: {available} of {left} left for {owner}"
+        if owner.reset or not owner.has_lost_key:
+            late = 0 if owner.reset else owner.spent_late
+            assert available < max(0, left + late) + 0.01, f"refilled: {owner}"
 
     def audit_limit(self, owner, budget):
         """Directly after a run, no overshoot is allowed: at the limit, no key may spend any more."""
