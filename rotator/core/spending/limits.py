@@ -179,6 +179,11 @@ class Budget:
         # A key may have a limit above OpenRouter's current maximum. Clamp only when changing it.
         return limit if limit.matches_key(key) else replace(limit, amount=clamp_limit(limit.amount))
 
+    def compute_key_share(self, key_hash: str) -> KeyLimit:
+        """Return the limit minus the recorded spending of the other keys."""
+        spent_by_others = self.reported_spent - (self.spent_by_key.get(key_hash) or 0.0)
+        return self._build_limit(compute_remaining_limit(self.limit_amount, spent_by_others))
+
     def _build_limit(self, amount: float) -> KeyLimit:
         """Return this budget's limit with another amount. Infinity means no limit."""
         finite_amount = None if amount == inf else amount

@@ -1,6 +1,8 @@
 """Warnings that a target is approaching its limit, given once per threshold and period.
 
-The ledger records the last warning, so that neither a restart nor a cron job repeats it.
+The ledger records the last warning, so that neither a restart nor a cron job repeats it. Thresholds
+are shares of the limit in force. The record still has the configured amount, because 0.9.0 discards
+a warning about any other amount, which this version would then send again.
 """
 
 from __future__ import annotations
@@ -27,10 +29,14 @@ from rotator.core.spending.exemptions import (
     describe_exemption,
     is_shared_without_limit,
 )
+from rotator.core.spending.limit_in_force import (
+    check_lower_limit,
+    get_budget_in_force,
+    is_clearly_lower,
+)
 from rotator.core.spending.limits import (
     Budget,
     build_served_key_budget,
-    get_effective_budget,
     has_configured_limit,
 )
 from rotator.core.spending.usage import Allowance
@@ -98,7 +104,7 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
 
     `spent_this_month` is left at 0 for the caller to fill in.
     """
-    budget = get_effective_budget(snapshot)
+    budget = get_budget_in_force(snapshot)
     served = snapshot.ledger.served
     key = snapshot.find_key(served.hash) if served is not None else None
     remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
@@ -124,7 +130,7 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
 
 def describe_exhausted_limit(snapshot: Snapshot) -> str:
     """Describe an exhausted limit and when it resets, or return "" if it is not exhausted."""
-    budget, now = get_effective_budget(snapshot), snapshot.earliest_now
+    budget, now = get_budget_in_force(snapshot), snapshot.earliest_now
     if budget is None or not budget.is_exhausted():
         return ""
     until = format_until_reset(get_limit_period_end(budget.limit.reset, now))
@@ -203,10 +209,11 @@ def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
 
     An exhausted budget counts as 100%. A configured limit of 0 gives no warning.
     """
-    budget = get_effective_budget(snapshot)
+    budget = get_budget_in_force(snapshot)
+    configured = snapshot.target.key.limit if has_configured_limit(snapshot) else None
     # A configured limit of 0 is deliberate and needs no warning. A key's own limit of 0 does,
-    # because it may be what is left of a lifetime limit.
-    if budget is None or (budget.limit_amount == 0 and has_configured_limit(snapshot)):
+    # because it may be what is left of a lifetime limit. A ledger cannot store an infinite amount.
+    if budget is None or configured in (0, inf):
         return None
     share = find_crossed_threshold(
         budget.reported_spent, budget.limit_amount, is_exhausted=budget.is_exhausted()
@@ -215,9 +222,26 @@ def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
         return None
     reset = budget.limit.reset
     spent = round(budget.reported_spent, 2)
-    return LimitWarning(
-        share, spent, budget.limit_amount, reset, get_current_period_start(snapshot, reset)
-    )
+    limit = configured or budget.limit_amount
+    return LimitWarning(share, spent, limit, reset, get_current_period_start(snapshot, reset))
+
+
+def get_warned_limit(snapshot: Snapshot, warning: LimitWarning) -> float:
+    """Return the limit in force, of which a current warning has reached a share."""
+    if snapshot.find_served_key() is not None and (budget := get_budget_in_force(snapshot)):
+        return budget.limit_amount
+    has_stopped_early = warning.share == 100 and is_clearly_lower(warning.spent, warning.limit)
+    return warning.spent if has_stopped_early else warning.limit
+
+
+def describe_warning(snapshot: Snapshot, warning: LimitWarning, share: int) -> str:
+    """Describe a current warning at the threshold `share`, as the rest of a sentence."""
+    limit = get_warned_limit(snapshot, warning)
+    text = "can spend nothing, because its key has a limit of $0"
+    if limit:
+        text = describe_threshold(share, warning.spent, limit, format_exact_money(limit))
+    lower = check_lower_limit(snapshot)
+    return f"{text}. {lower.detail}" if lower else text
 
 
 def _covers_warning(warning: LimitWarning, other: LimitWarning) -> bool:
@@ -229,11 +253,16 @@ def _covers_warning(warning: LimitWarning, other: LimitWarning) -> bool:
 def _is_warning_outdated(snapshot: Snapshot, warning: LimitWarning) -> bool:
     """Return whether the served key contradicts a current warning about its own limit.
 
-    That happens when the limit is changed in OpenRouter's console, or when a new key is served,
-    because only a configured limit is shared across a rotation.
+    That happens when the key's limit is changed, or when a new key is served, because only a
+    configured limit is shared across a rotation.
     """
-    if has_configured_limit(snapshot) or snapshot.find_served_key() is None:
+    if snapshot.find_served_key() is None:
         return False
+    if has_configured_limit(snapshot):
+        # By the recorded spending, so that an older or partial observation withdraws no warning.
+        threshold = get_warned_limit(snapshot, warning) * warning.share / 100
+        if warning.spent + 0.01 >= threshold:
+            return False
     observed = _build_observed_warning(snapshot)
     return is_warning_current(snapshot, warning) and (
         observed is None or not _covers_warning(observed, warning)
@@ -268,9 +297,7 @@ def build_limit_alert(snapshot: Snapshot) -> tuple[str, str, AlertSeverity] | No
         is_disabled = snapshot.target.key.over_limit is OverLimitAction.DISABLE
         severity = AlertSeverity.DISABLED if is_disabled else AlertSeverity.AT_LIMIT
     period_start = f" {warning.since:%Y-%m-%d}" if warning.since else ""
-    text = describe_threshold(
-        share, warning.spent, warning.limit, format_exact_money(warning.limit)
-    )
+    text = describe_warning(snapshot, warning, share)
     return f"limit {share} of {warning.limit:g}{period_start}", text, severity
 
 
@@ -301,8 +328,9 @@ def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:
     source = "" if is_configured else " The limit is set on the key at OpenRouter."
     warning = get_current_warning(snapshot)
     if warning is not None and warning.share >= WARNING_THRESHOLDS_PERCENT[-1]:
-        return _build_limit_reached_finding(snapshot, warning.limit, warning.reset, source)
-    for budget in (get_effective_budget(snapshot), build_served_key_budget(snapshot)):
+        limit = get_warned_limit(snapshot, warning)
+        return _build_limit_reached_finding(snapshot, limit, warning.reset, source)
+    for budget in (get_budget_in_force(snapshot), build_served_key_budget(snapshot)):
         if budget is not None and _rejects_requests(snapshot, budget):
             return _build_limit_reached_finding(
                 snapshot, budget.limit_amount, budget.limit.reset, source

@@ -7,6 +7,7 @@ from rotator.core.ledger.edits import MarkLostLimitReported, RecordByokWarning, 
 from rotator.core.model.actions import SetKeyLimit
 from rotator.core.planner.lost_limit import describe_lost_limit
 from rotator.core.reasons import Reason
+from rotator.core.spending.thresholds import describe_warning, get_warned_limit
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, acquire_write_permit
 from rotator.engine.context import log
 from rotator.engine.storage.audit import append_audit_event, audit_attention, run_audited
@@ -95,10 +96,7 @@ def report_limit_warning(attempt: ActionAttempt, edit: RecordLimitWarning) -> No
     attempt.edit_ledger(edit)
     warning = edit.warning
     name = attempt.snapshot.target.name
-    log.warning(
-        "target %s has spent %d%% of its limit: %s of %s",
-        name, warning.share, format_money(warning.spent), format_exact_money(warning.limit),
-    )  # fmt: skip
+    log.warning("target %s %s", name, describe_warning(attempt.snapshot, warning, warning.share))
     event = TargetSpending(
         phase=Phase.OUTCOME,
         op=f"{attempt.context.new_id()}/spending",
@@ -107,7 +105,7 @@ def report_limit_warning(attempt: ActionAttempt, edit: RecordLimitWarning) -> No
         result=Result.FOUND,
         share=warning.share,
         spent=warning.spent,
-        limit=warning.limit,
+        limit=get_warned_limit(attempt.snapshot, warning),
         limit_reset=warning.reset,
     )
     append_audit_event(attempt.context, event)

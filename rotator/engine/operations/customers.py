@@ -16,6 +16,7 @@ from rotator.core.spending.exemptions import (
     describe_exemption,
     find_ending_exemptions,
 )
+from rotator.core.spending.limit_in_force import check_lower_limit
 from rotator.core.spending.thresholds import describe_exhausted_limit
 from rotator.core.target import AccessState, OverLimitAction
 from rotator.engine.observation.ledgers import read_ledger
@@ -64,7 +65,9 @@ def apply_customer_settings(operation: Operation) -> Outcome:
     exemption = "" if find_ending_exemptions(snapshot) else describe_exemption(snapshot)
     result = check(reconcile(context, target, observation=observation))
     outcome = run_until(operation, None, check) if result is None else result
-    details = filter(None, (exemption, outcome.detail or describe_exhausted_limit(snapshot)))
+    lower = check_lower_limit(snapshot)
+    limit_detail = lower.detail if lower else describe_exhausted_limit(snapshot)
+    details = filter(None, (exemption, outcome.detail or limit_detail))
     return replace(outcome, detail=" ".join(details))
 
 

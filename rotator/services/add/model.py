@@ -8,7 +8,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 from rotator.config.editor import ShellHook
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, KeyLimit
 from rotator.core.target import SecretRef
 from rotator.services.common.standalone import NO_NETWORK_OPTIONS, NetworkOptions
 
@@ -158,6 +158,8 @@ class TargetPlan:
         other_hooks: a description of each other hook that runs for the target's new keys.
         other_files: the target's files that the request does not name.
         requests_limit: whether the request has an amount for this target, even the current amount.
+        lowers_limit: whether that amount is below the configured one.
+        raised_limit: the higher lifetime limit that `key` gets now, or None.
         confirms_limit: whether that amount ends the served key's exemption.
         is_exempt: whether the limit is not enforced on the served key afterwards.
         removes_limit: whether the target's keys lose their limit now.
@@ -187,6 +189,8 @@ class TargetPlan:
     limit: LimitChange | None = None
     other_files: tuple[str, ...] = ()
     requests_limit: bool = False
+    lowers_limit: bool = False
+    raised_limit: KeyLimit | None = None
     confirms_limit: bool = False
     is_exempt: bool = False
     removes_limit: bool = False
@@ -217,7 +221,7 @@ class TargetPlan:
     def has_work(self) -> bool:
         """Whether anything changes at all."""
         changes = (self.adopts, self.creates_key, self.delivers, self.removes_limit)
-        return self.changes_config or self.confirms_limit or any(changes)
+        return self.changes_config or self.confirms_limit or any((*changes, self.raised_limit))
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,10 @@ from rotator.config import Config
 from rotator.config.editor import read_policy_names, read_target_policies
 from rotator.config.load import find_setting_warnings
 from rotator.config.targets import DEFAULT_POLICY_NAME
-from rotator.core.formatting import format_configured_limit
+from rotator.core.formatting import format_configured_limit, format_money
 from rotator.core.keys.installation import Installation
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey, clamp_limit
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.limit_preview import preview_served_key
@@ -23,6 +24,7 @@ from rotator.core.spending.exemptions import (
     is_below_limit,
     is_shared_without_limit,
 )
+from rotator.core.spending.limit_in_force import can_raise_served_key, check_lower_limit
 from rotator.core.spending.limits import build_configured_budget
 from rotator.core.target import NEVER_RESETS, KeySettings, Target
 from rotator.services.add.key_files import find_same_file
@@ -76,6 +78,7 @@ def plan_settings(plan: AddPlan, request: AddRequest, config: Config, text: str)
                 target,
                 limit=_plan_limit(request, target, settings),
                 requests_limit=request.limit is not None,
+                lowers_limit=(request.limit or 0) < (settings.limit or 0),
             )
         targets.append(replace(limited, period=period))
     return replace(plan, targets=tuple(targets))
@@ -182,7 +185,7 @@ def add_effects(
             )
             peers = frozenset(others & configured.keys())
             snapshot = replace(snapshot, served_by_peers={planned.key.hash: peers})
-            result = _plan_exemption(result, snapshot)
+            result = _plan_raise(_plan_exemption(result, snapshot), snapshot, planned.key)
             warnings += _list_limit_warnings(result, snapshot, planned.key)
             warnings += _forecast_cutoff(result, snapshot, planned.key)
         targets.append(result)
@@ -202,23 +205,46 @@ def _plan_exemption(plan: TargetPlan, snapshot: Snapshot) -> TargetPlan:
     return replace(plan, confirms_limit=confirms, is_exempt=not confirms)
 
 
+def _plan_raise(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -> TargetPlan:
+    """Return the plan with the key's share of a lifetime limit, if the key's limit is lower.
+
+    The configured amount counts as a raise too, because it may not have reached the key yet.
+    """
+    budget = build_configured_budget(snapshot, key, counted={key.hash})
+    is_requested = plan.requests_limit and not (plan.lowers_limit or plan.is_exempt)
+    if not is_requested or budget is None or budget.limit.reset or key.limit is None:
+        return plan
+    share = budget.compute_key_share(key.hash)
+    amount = clamp_limit(share.amount) or 0.0
+    if amount <= key.limit or budget.is_exhausted() or not can_raise_served_key(snapshot):
+        return plan
+    return replace(plan, raised_limit=replace(share, amount=amount))
+
+
 def _list_limit_warnings(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -> Iterator[str]:
     """Yield a warning if the application can spend more than the limit says, or less."""
     if plan.is_exempt and (exemption := describe_exemption(snapshot)):
         yield f"{plan.name}: {exemption}"
         return
     budget = build_configured_budget(snapshot, key, counted={key.hash})
-    if budget is None or plan.limit is None:
+    if budget is None or not (plan.limit or plan.requests_limit):
         return
-    if budget.is_exhausted():
+    if plan.raised_limit:
+        ledger = snapshot.ledger
+        has_other_keys = ledger.retiring or ledger.deleted or parse_marker(key.name)
+        is_any_key_gone = not all(snapshot.find_key(old.hash) for old in ledger.retiring)
+        if is_any_key_gone or (has_other_keys and not budget.is_spending_known()):
+            yield (
+                f"some earlier spending of {plan.name} may be missing from rotator's records, "
+                f"which have {format_money(budget.reported_spent)}. {plan.name} can exceed the "
+                "new limit by the missing amount"
+            )
+    elif lower := check_lower_limit(snapshot):
+        yield f"{plan.name}: {lower.detail}"
+    elif plan.limit and (budget.is_exhausted() or budget.reported_spent >= budget.limit_amount):
         yield (
             f"{plan.name} has already reached {format_configured_limit(snapshot.target.key)}, so "
             "OpenRouter will reject its paid requests: to prevent that, choose a higher --limit"
-        )
-    elif not budget.is_spending_known() and budget.compute_key_limit(key) != budget.limit:
-        yield (
-            "rotator raises a lifetime limit only if it knows all past spending, so the key of "
-            f"{plan.name} keeps its lower limit: also raise that limit at OpenRouter"
         )
 
 

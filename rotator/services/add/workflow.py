@@ -28,6 +28,7 @@ from rotator.core.scheduling.durations import format_duration
 from rotator.core.spending.exemptions import ConfirmLimit
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionFailedError
+from rotator.engine.actions.direct import set_limit_without_plan
 from rotator.engine.context import Context
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.deliver import deliver_key
@@ -328,6 +329,9 @@ def prepare_targets(
             operation.audit(
                 "add", _format_audit_detail(plan), plan.imported_key or plan.replaced_key
             )
+            # First, so that an adoption or a new key starts from the raised limit.
+            if plan.key is not None and plan.raised_limit is not None:
+                set_limit_without_plan(context, plan.key, plan.raised_limit, plan.name)
             if plan.imported_key is not None:
                 _store_key(context, plan, keys[plan.imported_key])
             if plan.replaced_key is not None:

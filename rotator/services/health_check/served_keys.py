@@ -182,7 +182,8 @@ def _count_targets(report: StatusReport) -> tuple[int, Counter[TargetState]]:
 def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
     """Yield a warning for each limit that is bypassed, or reached by a non-customer target.
 
-    A customer who reaches a limit is routine.
+    A customer who reaches a limit is routine. A limit below the configured one is no warning,
+    because the key works, and `--strict` must keep passing.
     """
     for row in rows:
         name = row.target.name
@@ -191,6 +192,8 @@ def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
             if is_reached or finding.reason is Reason.BYOK_OVER_LIMIT:
                 detail = f"{name}: {finding.reason.meaning}"
                 yield _build_warning(detail, finding.detail)
+            elif finding.reason is Reason.LIMIT_DIFFERS:
+                yield CheckResult(_CHECK_NAME, True, f"{name}: {finding.detail}", note=True)
 
 
 def _check_key(row: StatusRow) -> CheckResult | None:
@@ -298,11 +301,15 @@ def _check_named_targets(
 def _suggest_higher_limit(
     row: StatusRow, primary_groups: Collection[str], *, is_lifetime: bool
 ) -> str:
+    if any(finding.reason is Reason.LIMIT_DIFFERS for finding in row.view.findings):
+        return "raise the key's own limit, as described below"
     if row.target.group in primary_groups:
         command = f"rotator customer set {row.target.name} --limit USD"
         if is_lifetime:  # The end of a temporary increase would take back paid credit.
             return f"for prepaid credit, run `{command}` with the total of all payments. Otherwise, change the plan or the limit"
         return f"`{command} --until DAY` raises the limit temporarily"
+    if is_lifetime and not row.target.is_customer:  # A higher `limit` alone may not reach the key.
+        return f"run `rotator add --name {row.target.name} --limit AMOUNT` with an amount above all its spending"
     if row.target.key.limit is None:
         return "raise the key's limit at OpenRouter, or set `limit` in the configuration"
     return "raise its `limit` in the configuration"

@@ -14,6 +14,7 @@ from rotator.cli.common.preview import Row, describe_key, print_rows
 from rotator.cli.common.target_format import shorten_hook_failure
 from rotator.cli.output import echo, print_failure, warn
 from rotator.core.formatting import (
+    format_inherited_limit,
     format_limit,
     format_names,
     format_time_ago,
@@ -21,7 +22,7 @@ from rotator.core.formatting import (
     pluralize,
     short_hash,
 )
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, KeyLimit
 from rotator.core.model.outcome import Outcome
 from rotator.core.scheduling.durations import format_duration
 from rotator.services.add.model import AddPlan, HookChange, TargetOrigin, TargetPlan
@@ -38,6 +39,11 @@ _HEADINGS = {
 _DAEMON_RESTORES_LIMIT = (
     "A daemon with its own copy of the configuration can set the limit again: update that copy, "
     "and then repeat this command."
+)
+
+_DAEMON_LOWERS_LIMIT = (
+    "Until it has the new configuration, a daemon can lower the key's limit again: repeat this "
+    "command afterwards."
 )
 
 
@@ -67,7 +73,7 @@ def print_vault_preview(plan: AddPlan) -> None:
         echo(_HEADINGS[target.origin].format(target.name))
         secret = f"{target.secret.path}, field {target.secret.field}"
         print_rows((("Secret", secret), *_list_key_rows(target), *_list_setting_rows(target)))
-        if not (target.removes_limit or target.confirms_limit):
+        if not (target.removes_limit or target.confirms_limit or target.raised_limit):
             print_rows((("Now", "changes only the configuration"),))
         echo()
     for warning in plan.warnings:
@@ -95,6 +101,8 @@ def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]
     print_manual_steps([reload] if is_settings_only else [policy, reload])
     if any(target.unsets_limit for target in plan.targets):
         echo(_DAEMON_RESTORES_LIMIT)
+    if any(target.limit and target.raised_limit for target in plan.targets):
+        echo(_DAEMON_LOWERS_LIMIT)
 
 
 def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
@@ -159,8 +167,10 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
         and target.key
         and target.key.limit is not None
     ):
-        inherited = format_limit(target.key.limit, target.key.limit_reset)
+        inherited = format_inherited_limit(target.key.limit, target.key.limit_reset)
         yield "Limit", f"each new key inherits {inherited}; change that with --limit"
+    if target.key and target.raised_limit:
+        yield "Raises", f"{_describe_raise(target.key, target.raised_limit)}, now"
     if target.has_work:
         for file in target.other_files:
             yield (
@@ -171,6 +181,12 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
         is_first = target.origin is TargetOrigin.NEW
         when = f"{due:%Y-%m-%d} ({format_time_until(due, current_time())})"
         yield "Rotation", f"the {'first' if is_first else 'next'} is due on {when}"
+
+
+def _describe_raise(key: IssuedKey, limit: KeyLimit) -> str:
+    before = format_limit(key.limit or 0.0, key.limit_reset)
+    after = format_limit(limit.amount or 0.0, limit.reset)
+    return f"the own limit of the key {short_hash(key.hash)} from {before} to {after}"
 
 
 def _list_key_rows(target: TargetPlan) -> Iterator[Row]:
@@ -237,10 +253,12 @@ def print_new_key(outcome: Outcome) -> None:
 
 
 def print_configured(plan: AddPlan, config_file: Path) -> None:
-    """Print that the configuration was written, if it was, and which limits were removed."""
+    """Print that the configuration was written, if it was, and which keys' limits were changed."""
     for target in plan.targets:
         if target.removes_limit:
             echo(f"{target.name}: removed the limit")
+        if target.key and target.raised_limit:
+            echo(f"{target.name}: raised {_describe_raise(target.key, target.raised_limit)}")
     added = [target.name for target in plan.targets if target.origin is TargetOrigin.NEW]
     if plan.changes_config and added:
         echo(f"Added {format_names(added)} to {config_file}.")
@@ -325,3 +343,5 @@ def _list_notes(result: AddResult) -> Iterator[str]:
         yield f"{subject} needs a restart, because it reads [openrouter] only when it starts."
     else:
         yield f"{subject} needs a reload: send it SIGHUP."
+    if any(target.limit and target.raised_limit for target in plan.targets):
+        yield _DAEMON_LOWERS_LIMIT

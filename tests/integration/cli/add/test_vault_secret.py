@@ -6,6 +6,7 @@ from pathlib import Path
 
 import hvac
 
+from tests.support.existing_keys import make_key, record_of
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import Stand
 
@@ -59,3 +60,14 @@ def test_a_secret_that_the_policy_cannot_read_is_added_with_the_operator_s_login
     admin.adapter.close()
     assert secret["data"]["data"]["DB_PASSWORD"] == "keep me"
     assert secret["data"]["data"]["LLM_KEY"] != fields["LLM_KEY"]
+
+
+def test_a_lifetime_limit_is_raised_before_the_policy_covers_the_secret(stand: Stand) -> None:
+    stand.environment["STAND_VAULT_TOKEN"] = stand.least_token()
+    key = make_key(stand, 85, limit=100, limit_reset=None)
+    stand.put(key, "shop")
+    login = {"VAULT_ADDR": stand.sandbox.vault_url, "VAULT_TOKEN": stand.sandbox.vault_token}
+    added = stand.call("add", "secret/apps/shop", "--limit", "300", "--yes", **login)
+    assert added.exit_code == 0, added.output
+    assert "your own Vault login is used" in " ".join(added.output.split())
+    assert record_of(stand, key)["limit"] == 300

@@ -232,3 +232,17 @@ def test_only_an_inherited_amount_inherits_its_period(
     run(stand, "rotate", "acme")
     *_, successor = stand.issued().values()
     assert (successor["limit"], successor["limit_reset"]) == expected
+
+
+def test_a_payment_that_does_not_reach_the_key_names_the_limit_to_set_in_the_console(shop):
+    key = make_key(shop, 10, limit=10, limit_reset=None)
+    shop.sandbox.vault.write("keys/acme", {FIELD: key}, None)
+    run(shop, "customer", "add", "acme", "--plan", "credit", "--limit", "20")
+    advice = "to $50 lifetime in OpenRouter's console"
+    assert advice in run(shop, "customer", "set", "acme", "--limit", "50")
+    assert advice in run(shop, "check", "acme")
+    owner = f"Bearer {shop.sandbox.management_key}"
+    shop.sandbox.account.update_key(owner, hash_of(key), {"limit": 50})
+    output = run(shop, "check", "acme")
+    assert "$40 left to spend" in output
+    assert "limit reached" not in output + run(shop, "status", "acme")

@@ -68,11 +68,6 @@ def test_what_the_options_omit_stays_as_it_is(user, current, options, expected):
     assert limit_of(user, "shop") == expected
 
 
-def test_a_higher_lifetime_limit_may_need_a_change_at_openrouter(user):
-    file = user.write("shop/.env", user.create_key(limit=9))
-    assert "also raise that limit at OpenRouter" in user.add(file, "--limit", "20")
-
-
 def test_only_the_named_target_of_a_file_changes(user):
     user.env.write_text(f"A={user.key}\nB={user.create_key()}\n")
     user.add(".env")

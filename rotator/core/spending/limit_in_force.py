@@ -1,0 +1,78 @@
+"""The limit that is in force: the configured one, unless the served key stops earlier.
+
+A run never raises a key's limit if some spending is unknown, or if another target serves the key.
+Only warnings and reports use the lower limit. Enforcement stays with `limits`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from rotator.core.formatting import format_configured_limit, format_limit, short_hash
+from rotator.core.model.actions import Finding
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.spending.limits import (
+    Budget,
+    build_served_key_budget,
+    get_effective_budget,
+    has_configured_limit,
+)
+
+
+def is_clearly_lower(amount: float, limit: float) -> bool:
+    """Return whether an amount lacks more of a limit than the cent that each rotation can lose."""
+    return limit - amount > min(1.0, limit / 100)
+
+
+def get_budget_in_force(snapshot: Snapshot) -> Budget | None:
+    """Return the effective budget, with its limit lowered to where the served key stops."""
+    budget = get_effective_budget(snapshot)
+    own = build_served_key_budget(snapshot)
+    served = snapshot.served
+    if served is None or budget is None or own is None or own.limit.reset != budget.limit.reset:
+        return budget
+    is_corrected = budget.is_spending_known() and not snapshot.served_by_peers.get(served.hash)
+    if is_corrected or not has_configured_limit(snapshot):
+        return budget
+    amount = round(budget.reported_spent - own.total_spent + own.limit_amount, 2)
+    if not (own.is_exhausted() or is_clearly_lower(amount, budget.limit_amount)):
+        return budget
+    return replace(
+        budget,
+        limit=replace(budget.limit, amount=min(amount, budget.limit_amount)),
+        spent_by_deleted_keys=budget.spent_by_deleted_keys or budget.recorded_minimum,
+        recorded_minimum=0.0,
+    )
+
+
+def can_raise_served_key(snapshot: Snapshot) -> bool:
+    """Return whether `add --limit` may raise the served key's limit."""
+    served = snapshot.served
+    if served is None or snapshot.target.is_customer or snapshot.served_by_peers.get(served.hash):
+        return False
+    return not (served.borrowed or served.elsewhere or served.compromised)
+
+
+def check_lower_limit(snapshot: Snapshot) -> Finding | None:
+    """Return a finding, which changes no state, if the configured limit is not the one in force."""
+    configured = get_effective_budget(snapshot)
+    in_force = get_budget_in_force(snapshot)
+    served = snapshot.served
+    if served is None or configured is None or in_force is None:
+        return None
+    if not is_clearly_lower(in_force.limit_amount, configured.limit_amount):
+        return None
+    target = snapshot.target
+    needed = configured.compute_key_share(served.hash)
+    if can_raise_served_key(snapshot) and needed.amount is not None and needed.reset is None:
+        advice = f"run `rotator add --name {target.name} --limit {configured.limit_amount:.15g}`"
+    else:
+        amount = "none" if needed.amount is None else format_limit(needed.amount, needed.reset)
+        advice = f"set the limit of the key {short_hash(served.hash)} to {amount} in OpenRouter's console"
+    lower = format_limit(in_force.limit_amount, in_force.limit.reset)
+    detail = (
+        f"The limit in force is {lower} instead of {format_configured_limit(target.key)}, because "
+        f"no run raises this key's own limit. To raise it, {advice}."
+    )
+    return Finding(Reason.LIMIT_DIFFERS, detail)

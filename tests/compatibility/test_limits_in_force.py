@@ -1,0 +1,121 @@
+"""0.9.0 drops an inherited limit's period, and measures warnings against the configured limit."""
+
+import os
+import re
+import shlex
+import subprocess
+from textwrap import dedent
+
+import pytest
+
+from tests.compatibility.stages import Program
+from tests.deployment.guides import prepend_to_path, section_of
+from tests.support.customers import key_of
+from tests.support.existing_keys import import_rows, make_key, run
+from tests.support.paths import EXECUTABLE, ROOT
+
+pytestmark = pytest.mark.slow
+
+GROUP = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/keys/{member}"
+"""
+
+
+def limit_of(stand, key_hash):
+    key = stand.issued()[key_hash]
+    return key["limit"], key["limit_reset"]
+
+
+def test_the_changelog_finds_and_repairs_the_limits_that_lost_their_period(stand, released):
+    def served(name):
+        return key_of(stand, name)["hash"]
+
+    def find():
+        environment = {**os.environ, **stand.environment, "ROTATOR_CONFIG": str(stand.path)}
+        return subprocess.run(
+            ["bash", "-euo", "pipefail", "-c", dedent(script)],
+            env=prepend_to_path(environment, EXECUTABLE.parent),
+            capture_output=True,
+            text=True,
+            check=True,
+        ).stdout.splitlines()
+
+    steps = (ROOT / "CHANGELOG.md").read_text().partition("## [0.10.0]")[2]
+    steps = section_of(steps, "Upgrade steps")
+    (script,) = re.findall(r"(?s)```sh\n( *\{ rotator customer list.*?)```", steps)
+    (repair,) = re.findall("`rotator (customer set .*?)`", steps)
+    stand.write([], more=GROUP)
+    rows = {
+        "acme": f"{make_key(stand, 50, limit=50)},,,",
+        "paused": f"{make_key(stand, limit=20, limit_reset='weekly')},,,",
+        "prepaid": f"{make_key(stand, 5, limit=30, limit_reset=None)},,,30",
+        "unlimited": f"{make_key(stand, limit=None)},,,",
+    }
+    import_rows(stand, *(f"{name},{row}" for name, row in rows.items()))
+    Program(stand, released(9)).do(f"rotate {' '.join(rows)}")
+    run(stand, "customer", "suspend", "paused")
+    run(stand, "run", "--once")
+    assert sorted(find()) == ["customers/acme 0 lifetime", "customers/paused 20 lifetime"]
+
+    run(stand, *shlex.split(repair))
+    stand.sandbox.account.update_key(
+        f"Bearer {stand.sandbox.management_key}", served("paused"), {"limit_reset": "weekly"}
+    )
+    run(stand, "customer", "resume", "paused")
+    assert find() == ["customers/paused 20 weekly"]
+    Program(stand, released(9)).do("rotate acme")
+    run(stand, "rotate", "paused")
+    assert limit_of(stand, served("acme"))[1] == "monthly"
+    assert limit_of(stand, served("paused")) == (20, "weekly")
+
+
+@pytest.fixture
+def capped(stand, receiver):
+    """A target with a configured limit of $300, whose key has the last $40 of an earlier $100."""
+    stand.environment["NOTIFY_URL"] = receiver.url
+    stand.write(more='[notify]\nto = [{ env = "NOTIFY_URL" }]\n')
+    stand.put(make_key(stand, 60, limit=100, limit_reset=None))
+    run(stand, "rotate", "billing-api")
+    stand.path.write_text(stand.path.read_text() + 'key = { limit = 300, limit_reset = "never" }\n')
+    return stand
+
+
+def test_no_warning_repeats_and_no_limit_alternates_beside_0_9_0(capped, released, receiver):
+    def take_turns(spent):
+        """Return the warnings that were sent, and the limits that the served key has had."""
+        capped.sandbox.account.spend(capped.served(), spent)
+        receiver.messages.clear()
+        limits = set()
+        for program in (Program(capped, released(9)), Program(capped)) * 2:
+            program.do("run --once")
+            limits.add(limit_of(capped, capped.served())[0])
+        text = "\n".join(message["message"] for message in receiver.messages)
+        return re.findall(r"\d+% of its limit: \$\d+ of \$\d+", text), limits
+
+    assert take_turns(16) == (["75% of its limit: $76 of $100"], {40})
+    assert take_turns(24) == (["100% of its limit: $100 of $100"], {40})
+    run(capped, "add", "--name", "billing-api", "--limit", "300", "--yes")
+    assert take_turns(0) == ([], {240})
+    assert "limit reached" not in Program(capped, released(9)).run("status").stdout
+    assert take_turns(60) == (["50% of its limit: $160 of $300"], {240})
+    Program(capped, released(9)).do("rotate billing-api")
+    assert take_turns(0) == ([], {140})
+
+
+def test_repeating_add_restores_what_a_daemon_with_the_old_configuration_has_lowered(
+    capped, released
+):
+    old_configuration = capped.path.read_text()
+    command = ("add", "--name", "billing-api", "--limit", "500", "--yes")
+    assert "repeat this command afterwards" in run(capped, *command)
+    new_configuration = capped.path.read_text()
+    capped.path.write_text(old_configuration)
+    Program(capped, released(9)).do("run --once")
+    assert limit_of(capped, capped.served()) == (300, None)
+    capped.path.write_text(new_configuration)
+    assert "limit in force is $360 lifetime" in run(capped, "check")
+    run(capped, *command)
+    assert limit_of(capped, capped.served()) == (440, None)

@@ -1,0 +1,87 @@
+"""The limit in force is lower than the configured one only if no run will raise the served key."""
+
+from dataclasses import replace
+from math import inf
+
+import pytest
+
+from rotator.core.ledger.model import LimitWarning, SpendingReading
+from rotator.core.spending.limit_in_force import check_lower_limit
+from rotator.core.spending.thresholds import (
+    build_limit_alert,
+    check_limit_exhausted,
+    check_nearly_spent,
+    compute_budget_usage,
+    plan_limit_warning,
+)
+from rotator.core.target import KeySettings
+from tests.unit.core.builders import NOW, A, B, ledger, retiring
+from tests.unit.core.spending.builders import key, listing_snapshot
+
+
+def lifetime_key(key_hash, spent, limit):
+    return key(key_hash, spent, limit, limit_reset=None, limit_remaining=limit - spent)
+
+
+def observe(spent, own_limit, *, limit=300.0, deleted=60.0, **stored):
+    """Return a target whose deleted keys have spent `deleted`, as far as rotator knows."""
+    counters = key(B, deleted)
+    reading = SpendingReading(NOW, counters.credits, counters.byok)
+    return listing_snapshot(
+        lifetime_key(A, spent, own_limit),
+        settings=KeySettings(limit=limit, limit_reset="never"),
+        stored_ledger=ledger(deleted_spending=reading, **stored),
+    )
+
+
+def warning(share, spent, limit=300.0):
+    return LimitWarning(share, spent, limit, None, None)
+
+
+def test_a_threshold_of_the_lower_limit_is_recorded_with_the_configured_amount():
+    assert plan_limit_warning(observe(31, 40)).action.edit.warning == warning(90, 91)
+    name, text, _ = build_limit_alert(observe(31, 40, warned=warning(90, 91)))
+    assert name == "limit 90 of 300"
+    assert "$91 of $100" in text
+    assert "--limit 300`" in text
+    assert "Only $0.50 is left" in check_nearly_spent(observe(39.5, 40)).detail
+
+
+def test_a_key_that_the_next_run_raises_causes_no_warning():
+    topped_up = observe(40, 40, whole_life=True)
+    assert plan_limit_warning(topped_up) is None
+    assert check_lower_limit(topped_up) is None
+
+
+@pytest.mark.parametrize("deleted", [59.97, 60, 65])
+def test_an_exhausted_key_reaches_100_percent_whatever_rounding_or_old_keys_add(deleted):
+    exhausted = observe(40, 40, limit=100.0, deleted=deleted)
+    assert plan_limit_warning(exhausted).action.edit.warning.share == 100
+    assert check_lower_limit(exhausted) is None
+
+
+def test_cents_that_rotations_have_lost_do_not_change_the_reported_limit():
+    assert compute_budget_usage(observe(1, 39.97, limit=100.0)).limit == 100
+
+
+def test_a_warning_ends_when_the_key_is_raised_but_not_for_lack_of_an_observation():
+    reached = observe(40, 40, warned=warning(100, 100))
+    assert "$100 limit reached" in check_limit_exhausted(replace(reached, listing=None)).detail
+    assert build_limit_alert(observe(40, 240, warned=warning(100, 100))) is None
+    assert build_limit_alert(observe(5, 40, warned=warning(100, 100))) is not None
+    without_old_key = observe(10, 40, deleted=0, retiring=(retiring(B),), warned=warning(50, 70))
+    assert build_limit_alert(without_old_key) is not None
+
+
+def test_the_console_is_advised_for_a_key_that_add_must_not_raise():
+    own = observe(10, 40)
+    shared = replace(observe(10, 40, whole_life=True), served_by_peers={A: frozenset({"other"})})
+    customer = replace(own, target=replace(own.target, name="customers/acme"))
+    for snapshot in (shared, customer):
+        assert "to $240 lifetime in OpenRouter's console" in check_lower_limit(snapshot).detail
+
+
+def test_an_unlimited_target_s_lower_limit_is_shown_but_not_recorded():
+    unlimited = observe(40, 40, limit=inf)
+    assert "instead of unlimited" in check_lower_limit(unlimited).detail
+    assert plan_limit_warning(unlimited) is None
