@@ -66,8 +66,8 @@ def apply_customer_settings(operation: Operation) -> Outcome:
     result = check(reconcile(context, target, observation=observation))
     outcome = run_until(operation, None, check) if result is None else result
     lower = check_lower_limit(snapshot)
-    limit_detail = lower.detail if lower else describe_exhausted_limit(snapshot)
-    details = filter(None, (exemption, outcome.detail or limit_detail))
+    detail = outcome.detail or ("" if lower else describe_exhausted_limit(snapshot))
+    details = filter(None, (exemption, detail, lower.detail if lower else ""))
     return replace(outcome, detail=" ".join(details))
 
 
