@@ -8,10 +8,14 @@ from __future__ import annotations
 
 import gc
 import os
+import signal
 import sys
 
 INTERRUPTED_EXIT_CODE = 130
 """The exit code if Ctrl-C is pressed before a command has started."""
+
+ROOT_OPTIONS = frozenset({"--config", "--log-level"})
+"""The options with a value that may stand before or after any command."""
 
 _OBJECTS_PER_COLLECTION = 200_000
 """Instead of Python's 700 or 2,000. A command on 10,000 customers keeps fewer objects than this."""
@@ -20,8 +24,13 @@ _OBJECTS_PER_COLLECTION = 200_000
 def main() -> None:
     """Entry point of the ``rotator`` executable: prepare the process, and run the command line.
 
-    Core dumps are disabled first, because the process holds secrets in memory.
+    Core dumps are disabled, because the process holds secrets in memory.
     """
+    # The daemon's imports take a second. Without a handler, SIGHUP and SIGUSR1 would kill it in
+    # that time, and as process 1 it would not receive SIGTERM at all. Blocked signals stay pending
+    # until `SignalQueue` unblocks them.
+    if sys.platform != "win32" and _is_daemon(sys.argv[1:]):
+        signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1))
     try:
         import resource
     except ModuleNotFoundError:
@@ -44,3 +53,14 @@ def main() -> None:
         run_cli()
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED_EXIT_CODE)
+
+
+def _is_daemon(arguments: list[str]) -> bool:
+    """Return whether the arguments start the daemon, without importing the command line parser."""
+    words, remaining = [], iter(arguments)
+    for argument in remaining:
+        if argument in ROOT_OPTIONS:
+            next(remaining, None)
+        elif argument != "--" and argument.partition("=")[0] not in ROOT_OPTIONS:
+            words.append(argument)
+    return words == ["run"]

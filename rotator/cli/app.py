@@ -19,7 +19,7 @@ from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
 from rotator import __version__
-from rotator.cli import exit_codes
+from rotator.cli import ROOT_OPTIONS, exit_codes
 from rotator.cli.config_lookup import (
     DEFAULT_CONFIG_PATH,
     UserConfigError,
@@ -108,8 +108,6 @@ COMMAND_ALIASES = {"member": "customer", "customers": "customer"}
 _IS_BARE = "rotator.is_bare"
 """Set in the context if the command line has no arguments."""
 
-_ROOT_OPTIONS = frozenset({"--config", "--log-level"})
-
 
 @dataclass(frozen=True, slots=True)
 class CliSession:
@@ -182,7 +180,7 @@ def normalize_args(args: Sequence[str]) -> list[str]:
         arg = remaining.pop(0)
         if arg == "--":
             return [*root_args, *command_args, arg, *remaining]
-        if arg.partition("=")[0] in _ROOT_OPTIONS:
+        if arg.partition("=")[0] in ROOT_OPTIONS:
             root_args.append(arg)
             if "=" not in arg:
                 if not remaining:

@@ -53,6 +53,8 @@ class SignalQueue:
             signal_number: signal.signal(signal_number, self._handle_signal)
             for signal_number in caught
         }
+        # `rotator.cli.main` has blocked them until now. Hooks would inherit the blocking.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, caught)
         return self
 
     def __exit__(self, *_: object) -> None:

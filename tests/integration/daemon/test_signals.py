@@ -104,6 +104,57 @@ def test_sighup_and_sigusr1_do_not_kill_the_process_during_startup_or_shutdown(
     assert code == 0, err
 
 
+SIGNALLED_WHILE_IMPORTING = """\
+import os, sys
+from rotator.cli import main
+
+def send_signals(event, arguments):
+    if event == "import" and arguments[0] == "rotator.cli.app":
+        for number in {numbers}:
+            os.kill(os.getpid(), number)
+
+sys.addaudithook(send_signals)
+main()
+"""
+
+
+def start_and_signal_early(stand: Stand, arguments: list[str], *numbers: int) -> Process:
+    """Start a command that receives signals before it has imported its libraries."""
+    code = SIGNALLED_WHILE_IMPORTING.format(numbers=list(map(int, numbers)))
+    return stand.start(*arguments, python=code)
+
+
+def test_sigterm_during_the_imports_stops_the_daemon_gracefully(stand: Stand) -> None:
+    code, err = ended(start_and_signal_early(stand, ["run", "--log-level=info"], signal.SIGTERM))
+    assert code == 0, err
+    assert "SIGTERM: finishing the current step" in err
+
+
+def test_sighup_and_sigusr1_during_the_imports_take_effect_and_hooks_get_all_signals(
+    stand: Stand,
+) -> None:
+    status = stand.folder / "status"
+    call = ["cp", "/proc/self/status", str(status)]
+    stand.write(more=f'[[hook]]\non = "published"\ncall = {json.dumps(call)}\n')
+    process = start_and_signal_early(stand, ["run"], signal.SIGHUP, signal.SIGUSR1)
+    logged(process, "nothing has changed in")
+    eventually(
+        lambda: any(event["event"] == "operator.command" for event in stand.events()),
+        "the rotation is requested",
+    )
+    text = eventually(lambda: status.exists() and status.read_text(), "the hook has run")
+    assert f"SigBlk:\t{0:016}" in text
+    process.terminate()
+    assert ended(process)[0] == 0
+
+
+@pytest.mark.parametrize("arguments", [["run", "--once"], ["run", "--help"], ["rotate", "run"]])
+def test_other_commands_keep_the_default_action_of_an_early_signal(
+    stand: Stand, arguments: list[str]
+) -> None:
+    assert ended(start_and_signal_early(stand, arguments, signal.SIGTERM))[0] == -signal.SIGTERM
+
+
 def test_sigterm_in_the_middle_of_a_rotation_finishes_it(stand: Stand) -> None:
     stand.write()
     fault = stand.sandbox.faults.add(MINTING)
