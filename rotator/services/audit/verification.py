@@ -73,7 +73,7 @@ def find_configured_trail(config: Config) -> tuple[str, ...]:
     """
     if (path := config.audit.path) is None:
         raise UnreadableTrailError(
-            f"{config.source} sets no audit.path, so the audit trail is in the daemon's log: "
+            f'{config.source} sets audit.path to "-", so the audit trail is in the daemon\'s log: '
             "pipe that log into `rotator audit verify --recording -`"
         )
     trail = open_audit_history(path, since=datetime.fromtimestamp(0, UTC))

@@ -143,6 +143,12 @@ def test_audit_verify_finds_the_configured_trail_with_its_rotated_files(stand: S
     assert stand.call("audit", "verify").exit_code == 1
 
 
+def test_audit_verify_says_where_a_trail_on_standard_output_is(stand: Stand):
+    stand.write(audit="-")
+    error = " ".join(stand.call("audit", "verify").stderr.split())
+    assert 'sets audit.path to "-", so the audit trail is in the daemon\'s log' in error
+
+
 def test_the_first_run_names_the_existing_key_that_it_adopted(stand: Stand):
     stand.put(stand.make_key())
     adopted = f"billing-api: ok, tracking the existing key {stand.served()[:12]}"
