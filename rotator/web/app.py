@@ -154,9 +154,7 @@ class WebApp:
                     return WebResponse(200, b"ok\n")
                 return WebResponse(503, f"{unhealthy_reason}\n".encode(errors="backslashreplace"))
             case "/readyz":
-                if self._state.context is not None:
-                    return WebResponse(200, b"ok\n")
-                return WebResponse(503, f"{self._state.config.backend.kind.not_ready}\n".encode())
+                return self._serve_readiness()
             case "/metrics":
                 from rotator.web import metrics
 
@@ -177,6 +175,14 @@ class WebApp:
             message = b"use an IP address or localhost to see this page, not a host name\n"
             return WebResponse(421, message)
         return self._serve_page_or_asset(request)
+
+    def _serve_readiness(self) -> WebResponse:
+        """Return whether this daemon may replace a working one. A later outage changes nothing."""
+        if self._state.context is None:
+            return WebResponse(503, f"{self._state.config.backend.kind.not_ready}\n".encode())
+        if not self._state.has_read_management_key:
+            return WebResponse(503, b"the management key has not been read yet\n")
+        return WebResponse(200, b"ok\n")
 
     def _serve_allowance(
         self, request: WebRequest, read_token: Callable[[], Secret], name: str

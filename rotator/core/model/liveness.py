@@ -69,6 +69,7 @@ class LastRun:
             and drop it when they write the record.
         needs_restart: whether the daemon rejected its last reload, because only a restart can apply
             the changes. Versions up to 0.6.0 ignore this field too.
+        holder: the daemon's unique name, as in claims, or "". Versions up to 0.9.0 ignore it.
     """
 
     at: datetime
@@ -78,6 +79,7 @@ class LastRun:
     rules_digest: str = ""
     history: RunHistory = field(default_factory=RunHistory)
     needs_restart: bool = False
+    holder: str = field(default="", kw_only=True)
 
     def is_stale(self, now: datetime) -> bool:
         """Return whether a daemon or cron job should have written a newer record by now."""
@@ -153,7 +155,8 @@ class LastRun:
         """Return the document to store."""
         history = {"history": self.history.to_json()} if self.history.times else {}
         restart = {"needs_restart": True} if self.needs_restart else {}
-        return {**self.to_json(), **history, **restart}
+        holder = {"holder": self.holder} if self.holder else {}
+        return {**self.to_json(), **history, **restart, **holder}
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> LastRun:
@@ -172,4 +175,5 @@ class LastRun:
             str(document.get("rules", "")),
             RunHistory.from_json(document["history"]) if "history" in document else RunHistory(),
             document.get("needs_restart") is True,
+            holder=str(document.get("holder", "")),
         )

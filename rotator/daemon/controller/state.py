@@ -62,6 +62,8 @@ class DaemonState:
             replaced when the set of targets changes, and when the listing job re-reads the
             identity. It never becomes None again.
         startup_error: why the current startup step fails, or None (startup job).
+        has_read_management_key: whether that key's source has been readable at least once (startup
+            and management key jobs).
         outage: the current Vault outage, or None (`VaultOutageDetector`). No new work is scheduled
             during an outage.
         listing: the last key listing if any served key is invalid, otherwise None (listing job).
@@ -107,6 +109,7 @@ class DaemonState:
     stop: threading.Event = field(default_factory=threading.Event)
     context: Context | None = None
     startup_error: RotatorError | None = None
+    has_read_management_key: bool = field(default=False, kw_only=True)
     outage: Outage | None = None
     listing: AccountListing | None = None
     budget_usage: Mapping[str, BudgetUsage] = field(default_factory=dict)

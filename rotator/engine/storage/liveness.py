@@ -61,6 +61,7 @@ def write_liveness(
     is_daemon: bool,
     is_unattended: bool = False,
     needs_restart: bool = False,
+    takes_over: bool = False,
 ) -> LivenessResult:
     """Record that this process is running, and return whether the store and audit trail work.
 
@@ -74,6 +75,8 @@ def write_liveness(
         is_daemon: whether this process is a daemon, and so promises another record.
         is_unattended: whether this is a `run --once` that a schedule may have started.
         needs_restart: whether this daemon rejected its last reload, because it needs a restart.
+        takes_over: whether this daemon has just started, and so replaces another daemon's record.
+            After a rolling update, that daemon would mark the record as stopped.
     """
     try:
         context.audit.check()
@@ -92,6 +95,7 @@ def write_liveness(
             and previous.can_write_audit == can_write_audit
             and previous.rules_digest == rules_digest
             and (previous.needs_restart == needs_restart or not is_daemon)
+            and (previous.holder == context.identity.holder or not takes_over)
         )
         if previous is not None and is_unchanged and previous.is_healthy(now):
             remaining = previous.at + LIVENESS_INTERVAL - now
@@ -109,6 +113,7 @@ def write_liveness(
             rules_digest,
             history,
             needs_restart,
+            holder=context.identity.holder if is_daemon else "",
         )
         context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_document(), record.version)
     except CheckAndSetConflictError:
@@ -130,7 +135,7 @@ def _read_if_allowed(ledgers: LedgerStore) -> LedgerRecord | None:
 
 
 def mark_daemon_stopped(context: Context) -> None:
-    """Mark the liveness record as stopped, if a running daemon on this host wrote it.
+    """Mark the liveness record as stopped, if this daemon wrote it.
 
     A failed read or write is ignored.
     """
@@ -140,7 +145,7 @@ def mark_daemon_stopped(context: Context) -> None:
         now = record.vault_time
         if (
             previous is not None
-            and previous.host == context.identity.host
+            and previous.holder == context.identity.holder
             and previous.is_daemon_running(now)
         ):
             last_run = replace(previous, at=now, next_at=now)

@@ -30,6 +30,37 @@ def test_the_daemon_is_live_before_vault_responds_and_ready_afterwards(stand: St
     assert ended(process)[0] == 0
 
 
+@pytest.mark.parametrize("source", ["vault", "file"])
+def test_the_daemon_is_not_ready_before_it_has_read_the_management_key(
+    stand: Stand, source: str
+) -> None:
+    file = stand.folder / "management-key"
+    reference = "secret/root#management_key" if source == "vault" else file
+    stand.install()
+    stand.sandbox.vault.write("root", {"managment_key": stand.sandbox.management_key})
+    stand.write(management_key=f'{{ {source} = "{reference}" }}', more=table())
+    process, port = running(stand)
+    eventually(lambda: "rotator_ready 1.0" in http_get(port, "/metrics")[1], "the login to Vault")
+    assert any("read the management key" in line for line in iter(process.stderr.readline, ""))
+    assert http_get(port, "/readyz") == (503, "the management key has not been read yet\n")
+    assert http_get(port, "/healthz")[0] == 200
+    stand.sandbox.vault.write("root", {"management_key": stand.sandbox.management_key})
+    file.write_text(stand.sandbox.management_key)
+    eventually(lambda: http_get(port, "/readyz")[0] == 200, "the key is read")
+    assert ended(process)[0] == 0
+
+
+def test_the_daemon_becomes_ready_during_an_outage_of_openrouter(stand: Stand) -> None:
+    stand.install()
+    stand.write(more=table())
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", path="*", status=503, count=None)
+    )
+    process, port = running(stand)
+    eventually(lambda: http_get(port, "/readyz")[0] == 200, "it is ready")
+    assert ended(process)[0] == 0
+
+
 def test_page_and_metrics_follow_what_the_daemon_does(stand: Stand) -> None:
     stand.write(["a", "b"], policy=DUE, more=table())
     process, port = running(stand)

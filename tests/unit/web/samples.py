@@ -123,6 +123,7 @@ class Sample:
             context=cast("Context", SimpleNamespace(fleet=Fleet(), rate_limiter=rate_limiter))
             if ready
             else None,
+            has_read_management_key=ready,
             heartbeat_at=clock.monotonic() - 4.0,
             resynced_at=NOW - 21 * MINUTE,
         )

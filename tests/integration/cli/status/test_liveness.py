@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import re
+from contextlib import ExitStack
 from datetime import timedelta
 from typing import Any
 
@@ -91,6 +92,27 @@ def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(
         assert len(stand.sandbox.vault.secrets[LIVENESS_PATH]) == 1
         assert "rotator is running on" in stand.call("status").stdout
     assert "rotator last ran" in stand.call("status").stdout
+
+
+def test_after_a_rolling_update_status_shows_the_daemon_that_is_running(stand: Stand) -> None:
+    with ExitStack() as old_pod:
+        old = old_pod.enter_context(running(stand))
+        eventually(lambda: old.state.store_attempt, "the old daemon has written its record")
+        with running(stand) as new:
+            eventually(lambda: new.state.store_attempt, "the new daemon has seen that record")
+            old_pod.close()
+            assert "rotator is running on" in stand.call("status").stdout
+    assert "rotator last ran" in stand.call("status").stdout
+
+
+def test_after_a_failed_upgrade_status_shows_the_daemon_that_kept_running(stand: Stand) -> None:
+    with running(stand) as old:
+        eventually(lambda: old.state.store_attempt, "the old daemon has written its record")
+        stand.write(management_key='{ vault = "secret/root#misspelt" }')
+        with running(stand) as new:
+            eventually(lambda: new.state.store_attempt, "the new daemon has seen that record")
+        stand.write()
+        assert "rotator is running on" in stand.call("status").stdout
 
 
 def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(
