@@ -21,7 +21,8 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- toYaml $strings }}
 {{- end }}
 
-{{- /* Its name changes with its content: a changed configuration replaces the pods, and the old ones keep theirs. */}}
+{{- /* Its name changes with its content, so that a changed configuration replaces the pods. Helm deletes the
+previous ConfigMap even if the new pods fail, and only a rollback, as by `helm upgrade --atomic`, restores it. */}}
 {{- define "rotator.config" -}}
 {{ include "rotator.fullname" . }}-{{ sha256sum .Values.config | trunc 10 }}
 {{- end }}
