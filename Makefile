@@ -75,9 +75,10 @@ test: test-tools  ## run the tests for every commit; ARGS="-k name" is passed to
 test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaustive suites
 	$(PYTEST) -m "slow and not full" $(ARGS)
 
-test-deployment: tools  ## test the image, Kubernetes, systemd and the status page (needs root on Debian)
-	@$(BIN)/python -m tests.support.programs kubernetes actionlint newest-python
+test-deployment: tools  ## test Docker, Kubernetes, systemd and the status page (needs root on Debian)
+	@$(BIN)/python -m tests.support.programs kubernetes compose actionlint newest-python
 	@tests/deployment/install
+	@$(BIN)/python -m tests.deployment.downloads
 	$(BIN)/python -m pytest -n 2 --dist loadgroup --no-loadscope-reorder -m "not full" tests/deployment tests/e2e/browser $(ARGS)
 
 test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases

@@ -29,9 +29,9 @@ jobs:
           TARGET: ${{ matrix.target }}
 
   deployment:
-    name: the longest deployment tests
+    name: the life of a deployment on Kubernetes and Docker, and other long deployment tests
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 150
     permissions:
       contents: read
     # The tests of systemd, containers and Kubernetes need root on Debian, and namespaces of their own.

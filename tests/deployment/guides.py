@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -39,6 +39,12 @@ def blocks(page: str, section: str = "") -> list[str]:
     return BLOCK.findall(text)
 
 
+def block_with(page: str, text: str) -> str:
+    """Return the only shell block of a page that contains `text`."""
+    (block,) = (block for block in blocks(page) if text in block)
+    return block
+
+
 def with_strict_umask(block: str) -> str:
     """Wrap a block so that it runs with umask 027, and fails if it changes the umask."""
     return f"umask 027\n{block}\ntest $(umask) = 0027"
@@ -50,30 +56,32 @@ def suggested_command(message: str) -> str:
     return str(command)
 
 
-def run_quickstart(folder: Path, vault: VaultServer, sandbox: Sandbox) -> None:
-    """Follow the quickstart: leave a configuration in `folder` and a first key in Vault.
+def quickstart(openrouter_url: str, management_key: str) -> str:
+    """Return a block that leaves `config.toml`, `management-key`, and a first key in Vault.
 
     The target is `billing-api`, as in the guides.
     """
-    program, tool = EXECUTABLE, find_program("vault")
-    init = f"{program} init --yes --base-url {sandbox.openrouter_url} secret/apps/billing"
-    rename = """sed -i 's/^name = "billing"/name = "billing-api"/' config.toml"""
+    return f"""(
+umask 022
+export ROTATOR_CONFIG=config.toml OPENROUTER_MANAGEMENT_KEY={management_key}
+vault secrets enable -path=rotator kv-v2
+rotator init --yes --base-url {openrouter_url} secret/apps/billing
+sed -i 's/^name = "billing"/name = "billing-api"/' config.toml
+rotator run --once
+printf %s "$OPENROUTER_MANAGEMENT_KEY" > management-key
+)"""
+
+
+def run_quickstart(folder: Path, vault: VaultServer, sandbox: Sandbox) -> None:
+    """Run `quickstart` in `folder`."""
     environment = {
-        "PATH": f"{tool.parent}:{os.environ['PATH']}",
+        "PATH": f"{EXECUTABLE.parent}:{find_program('vault').parent}:{os.environ['PATH']}",
         "HOME": str(folder),
-        "ROTATOR_CONFIG": "config.toml",
         "VAULT_ADDR": vault.address,
         "VAULT_TOKEN": vault.root_token,
-        "OPENROUTER_MANAGEMENT_KEY": sandbox.management_key,
     }
-    for command in (
-        "vault secrets enable -path=rotator kv-v2",
-        init,
-        rename,
-        f"{program} run --once",
-    ):
-        subprocess.run(["bash", "-c", command], check=True, cwd=folder, env=environment)
-    (folder / "management-key").write_text(sandbox.management_key, encoding="utf-8")
+    block = quickstart(sandbox.openrouter_url, sandbox.management_key)
+    subprocess.run(["bash", "-ec", block], check=True, cwd=folder, env=environment)
 
 
 def prepend_to_path(environment: Mapping[str, str], *folders: Path) -> dict[str, str]:
@@ -89,10 +97,12 @@ class GuideShell:
     Attributes:
         folder: the working directory.
         environment: the shell's initial environment.
+        prefix: the words that start the shell on a test node.
     """
 
     folder: Path
     environment: Mapping[str, str]
+    prefix: Sequence[str] = ()
 
     def run_block(self, block: str) -> str:
         """Run a block, assert that it succeeds, and return its output.
@@ -103,8 +113,9 @@ class GuideShell:
         exports.touch()
         script = f". {exports}\n{with_strict_umask(block)}\nexport -p > {exports}"
         result = subprocess.run(
-            ["bash", "-euo", "pipefail", "-c", script],
+            [*self.prefix, "bash", "-euo", "pipefail", "-c", script],
             check=False,
+            stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,

@@ -12,7 +12,7 @@ from zipfile import ZipFile
 import pytest
 import yaml
 
-from tests.deployment.containers import run_program
+from tests.deployment.commands import run_program
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 

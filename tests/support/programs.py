@@ -20,6 +20,11 @@ VAULT_VERSION = "1.21"
 KUBERNETES_VERSION = "1.34"
 
 
+def cache_directory() -> Path:
+    """Return the directory for downloads, which all checkouts of this user share."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "openrouter-rotator"
+
+
 @dataclass(frozen=True)
 class Toolset:
     """Programs that are installed together.
@@ -39,9 +44,8 @@ class Toolset:
     @property
     def prefix(self) -> Path:
         """The installation directory. Its name changes with the packages' versions."""
-        cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
         name = re.sub(r"[^\w.]+", "-", " ".join(self.packages))
-        return cache / "openrouter-rotator" / "programs" / name
+        return cache_directory() / "programs" / name
 
     @property
     def marker(self) -> Path:
@@ -64,15 +68,22 @@ TOOLSETS = {
     "curl": Toolset(("curl",), ("curl",), "tools"),
     # Never from PATH, because kubectl and helm must match the version of the API server.
     "kubernetes": Toolset(
-        ("kube-apiserver", "etcd", "kubectl", "helm"),
+        (
+            *("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"),
+            *("kubelet", "kubectl", "helm"),
+        ),
         (
             f"kubernetes-server={KUBERNETES_VERSION}",
+            f"kubernetes-node={KUBERNETES_VERSION}",
             f"kubernetes-client={KUBERNETES_VERSION}",
             "kubernetes-helm=3",
             "etcd",
         ),
         "test-deployment",
         from_path=False,
+    ),
+    "compose": Toolset(
+        ("docker-compose",), ("docker-compose=5",), "test-deployment", from_path=False
     ),
     # No upper bound: a new Python release should break this project's CI before it breaks users.
     "newest-python": Toolset(("python",), ("python>=3.15",), "test-deployment", from_path=False),

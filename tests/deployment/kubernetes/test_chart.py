@@ -18,7 +18,7 @@ import yaml
 
 from rotator.config import load
 from rotator.sandbox.server import Sandbox
-from tests.deployment import containers
+from tests.deployment.commands import run_program
 from tests.deployment.guides import blocks, prepend_to_path, run_quickstart
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
@@ -54,7 +54,7 @@ def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def helm(kubectl: Path, config: Path, tmp_path: Path) -> Helm:
+def helm(config: Path, tmp_path: Path) -> Helm:
     """A function that runs helm with the chart, an image and the guide's configuration."""
 
     def call(
@@ -64,11 +64,9 @@ def helm(kubectl: Path, config: Path, tmp_path: Path) -> Helm:
             f"--set={setting}" for setting in ("image=registry.example.com/rotator:1", *settings)
         ]
         name = ["rotator"] if verb == "template" else []
-        words = [str(kubectl.with_name("helm")), verb, *name, str(CHART), *given]
+        words = [str(find_program("helm")), verb, *name, str(CHART), *given]
         file_option = "--values=" if file.suffix == ".yaml" else "--set-file=config="
-        return containers.run_program(
-            ["env", f"HOME={tmp_path}", *words, f"{file_option}{file}"], check=check
-        )
+        return run_program(["env", f"HOME={tmp_path}", *words, f"{file_option}{file}"], check=check)
 
     return call
 
@@ -138,20 +136,20 @@ def test_the_service_account_is_created_unless_that_is_turned_off(helm):
     assert rendered(helm, earlier_values) == rendered(helm)
 
 
-def test_a_copy_of_the_folder_renders_as_a_dependency(kubectl, config, tmp_path):
+def test_a_copy_of_the_folder_renders_as_a_dependency(config, tmp_path):
     shutil.copytree(CHART, tmp_path / "charts/rotator", symlinks=True)
     dependency = {"name": "rotator", "version": "*", "condition": "rotator.enabled"}
     parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
     (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
     command = [
-        str(kubectl.with_name("helm")),
+        str(find_program("helm")),
         "template",
         str(tmp_path),
         "--set=global.region=eu,rotator.image=rotator:1,rotator.prometheusRule.enabled=true",
         f"--set-file=rotator.config={config}",
     ]
-    assert "- alert:" in containers.run_program(command).stdout
-    assert not containers.run_program([*command, "--set=rotator.enabled=false"]).stdout.strip()
+    assert "- alert:" in run_program(command).stdout
+    assert not run_program([*command, "--set=rotator.enabled=false"]).stdout.strip()
 
 
 def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Path) -> None:

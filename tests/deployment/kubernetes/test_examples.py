@@ -11,19 +11,19 @@ from typing import Any
 
 import pytest
 
+from tests.deployment.kubernetes.cluster import Cluster
 from tests.support.paths import ROOT
-from tests.support.servers.kubernetes_server import KubernetesServer
 
 EXAMPLES = sorted((ROOT / "examples/kubernetes").glob("*.yaml"))
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
 def test_the_api_server_accepts_each_object_and_the_pods_use_the_operator_s_secret(
-    operators: KubernetesServer, example: Path
+    cluster: Cluster, example: Path
 ) -> None:
-    operators.kubectl("create", "namespace", example.stem)
+    cluster.kubectl("create", "namespace", example.stem)
     words = ("--namespace", example.stem, "--validate=strict", "--output=json", "-f", str(example))
-    applied = operators.kubectl("apply", *words)
+    applied = cluster.kubectl("apply", "--dry-run=server", *words)
     assert applied.stderr == ""
     objects: dict[str, Any] = {
         document["kind"]: document for document in json.loads(applied.stdout)["items"]
