@@ -149,7 +149,7 @@ _IMPACTS = {
     ),
     SelftestCheck.ACTIVITY: (
         "`rotator spend --by day` and `--by model` fail, and the status page has no chart. Use the "
-        "activity page in OpenRouter's console. Rotations and limits are not affected."
+        "activity page in OpenRouter's console. Only `last_used_at` can show an old key's free requests."
     ),
     SelftestCheck.LISTING_ORDER: (
         "In a workspace with more than 100 keys, listings may fail or miss keys. Compare "

@@ -1,4 +1,4 @@
-"""The ledger's `extensions` keep what a later release stores, and are never added by this one."""
+"""The ledger's `extensions` keep what a later release stores, and a rotation leaves none behind."""
 
 from datetime import timedelta
 

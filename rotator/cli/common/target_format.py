@@ -30,6 +30,7 @@ from rotator.core.ledger.model import Claim, FailureRecord, ServedKey
 from rotator.core.model.actions import Plan
 from rotator.core.planner.status import RetiringKeyStatus, ServedKeyUse, TargetStatus
 from rotator.core.reasons import Reason
+from rotator.core.rules.drain_activity import is_use_after
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.target import NO_EXPIRY, KeySettings
 
@@ -229,10 +230,8 @@ def _format_retirement(status: TargetStatus, retiring: RetiringKeyStatus, now: d
     last_use = " No use is recorded." if key.disabled_at is None else ""  # not polled any more
     if key.last_used_at is not None:
         last_use = f" Last used {format_time_ago(key.last_used_at, now)}"
-        in_use_note = ": an application still uses it, and must reload its key"
-        last_use += (
-            f"{in_use_note if key.last_used_at > key.since and key.disabled_at is None else ''}."
-        )
+        is_in_use = is_use_after(key.last_used_at, key.since) and key.disabled_at is None
+        last_use += ": an application still uses it, and must reload its key." if is_in_use else "."
     stage = progress.stage.label if is_terminal() else progress.stage.piped_label
     return f"{stage}{until}.{_explain(progress.why)}{last_use}"
 

@@ -323,7 +323,7 @@ class RetiringKey(TrackedKey):
             published. Such a key is deleted without quarantine.
         looked_at: when the key's usage was last polled.
         last_used_at: the latest known use, as reported by OpenRouter or inferred from increased
-            spending.
+            spending, or the end of the last day in the key's activity.
         usage: the key's total spending at the latest poll, in US dollars.
         quiet_since: the time of the first poll that showed this total, or None if that was before
             the grace period.

@@ -50,6 +50,15 @@ class NeedKeyLookup:
 
 
 @dataclass(frozen=True, slots=True)
+class NeedKeyActivity:
+    """The planner needs the last day on which one key's activity has requests."""
+
+    code: ClassVar[str] = "NeedActivity"
+
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
 class NeedKeyListing:
     """The planner needs a complete key listing that is newer than the observed ledger."""
 
@@ -64,7 +73,12 @@ class NeedServedKeyProbe:
 
 
 ObservationNeed = (
-    NeedSecretValue | NeedSecretVersions | NeedKeyLookup | NeedKeyListing | NeedServedKeyProbe
+    NeedSecretValue
+    | NeedSecretVersions
+    | NeedKeyLookup
+    | NeedKeyActivity
+    | NeedKeyListing
+    | NeedServedKeyProbe
 )
 
 

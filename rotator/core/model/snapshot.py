@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 from typing import Any
 
 from rotator.core.keys.attachments import Attachment
@@ -274,6 +274,8 @@ class Snapshot:
         version_digests: by version number, the field's digest in older versions that were read. It
             is "" if the field was empty, and None if the version is unreadable.
         lookups: by hash, the results of direct key lookups.
+        last_active_days: by hash, the last day with requests in a key's activity. It is None if the
+            activity has none, or is unavailable.
         listing: this target's part of a key listing, or None.
         served_key_accepted: whether OpenRouter accepts the served value (``GET /key``), or None if
             that was not tested.
@@ -323,6 +325,9 @@ class Snapshot:
     secret: ObservedSecret
     version_digests: Mapping[int, str | None] = field(default_factory=lambda: EMPTY_MAPPING)
     lookups: Mapping[str, KeyLookupResult] = field(default_factory=lambda: EMPTY_MAPPING)
+    last_active_days: Mapping[str, date | None] = field(
+        default_factory=lambda: EMPTY_MAPPING, kw_only=True
+    )
     listing: TargetListing | None = None
     served_key_accepted: bool | None = None
     served_by_peers: Mapping[str, frozenset[str]] = field(default_factory=dict)

@@ -20,6 +20,7 @@ from rotator.core.model.actions import (
     DeleteOldKey,
     DisableOldKey,
     Finding,
+    NeedKeyActivity,
     NeedKeyLookup,
     Plan,
     UpdateLedger,
@@ -39,6 +40,7 @@ from rotator.core.rules.conditions import (
 )
 from rotator.core.rules.desired_state import compute_desired_state
 from rotator.core.rules.drain import DesiredState, KeyState, get_retirement_policy, is_drained
+from rotator.core.rules.drain_activity import ACTIVITY_INTERVAL, apply_activity, is_known_by_day
 from rotator.core.rules.not_switched import find_routine_disable_blocker
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.spending_readings import (
@@ -83,9 +85,9 @@ def _plan_retiring_key(  # noqa: C901
     """Return the plan for a retiring key's next step: lookup, reading, disable, delete or wait.
 
     A drain check takes two rounds. The first plan needs a lookup. With its result, the second plan
-    either disables the key or records the reading. If a due step is blocked, the plan has only the
-    blocking finding. Outside the policy's windows, a routine step waits. A key that OpenRouter no
-    longer knows is recorded as deleted.
+    either disables the key or records the reading, after any check of the key's activity. If a due
+    step is blocked, the plan has only the blocking finding. Outside the policy's windows, a routine
+    step waits. A key that OpenRouter no longer knows is recorded as deleted.
     """
     # Only a direct lookup may justify a removal. A key listing can be too old to show recent use.
     now = snapshot.earliest_now
@@ -112,10 +114,11 @@ def _plan_retiring_key(  # noqa: C901
             return Plan(desired.why, needs=(NeedKeyLookup(entry.hash),))
         if lookup.key is None:
             return _plan_missing_key(snapshot, entry)
-        return _plan_disable_or_delete(snapshot, entry, desired, lookup.key)
+        activity_check = _plan_activity_check(snapshot, entry, desired, lookup.key)
+        return activity_check or _plan_disable_or_delete(snapshot, entry, desired, lookup.key)
     findings = check_retiring_key(snapshot, entry, desired.why)
     if drain_reading is not None:
-        return Plan(
+        return _plan_activity_check(snapshot, entry, desired, drain_reading) or Plan(
             desired.why, _build_reading_update(snapshot, entry, drain_reading), findings=findings
         )
     until = desired.until
@@ -155,6 +158,36 @@ def _request_newer_key_lookups(
     unread = (key for key in newer if key.looked_at is None and key.disabled_at is None)
     hashes = (served.hash, *(key.hash for key in unread))
     return tuple(NeedKeyLookup(key_hash) for key_hash in hashes if key_hash not in snapshot.lookups)
+
+
+def _plan_activity_check(
+    snapshot: Snapshot, entry: RetiringKey, desired: DesiredState, key: IssuedKey
+) -> Plan | None:
+    """Plan to read and record the activity of an application's old key, or return None if not due.
+
+    It is due before a routine disable, and at each drain check of a key whose last use only the
+    activity has shown. The request is recorded even if it showed nothing, because the disable may
+    fail, and another process would then repeat the request at each retry.
+    """
+    is_waiting = desired.state is KeyState.UNCHANGED and is_known_by_day(entry.last_used_at)
+    if desired.why is not Reason.DRAINED and not is_waiting:
+        return None
+    if snapshot.target.is_customer or not snapshot.may_read_values:
+        return None
+    now = snapshot.earliest_now
+    since_read = now.timestamp() - edits.get_activity_reads(snapshot.ledger).get(entry.hash, 0)
+    if abs(since_read) < ACTIVITY_INTERVAL.total_seconds() or not snapshot.is_key_valid(entry.hash):
+        return None
+    if snapshot.request is not None and snapshot.request.compromised:
+        return Plan(Reason.NOT_DUE)  # an emergency leaves this key to the next routine reconcile
+    if entry.hash not in snapshot.last_active_days:
+        return Plan(desired.why, needs=(NeedKeyActivity(entry.hash),))
+    polled = apply_activity(entry, key, snapshot.last_active_days[entry.hash], now)
+    # `looked_at` postpones the next drain check, so it is set only if the key has to wait.
+    if not compute_desired_state(snapshot, polled, key).is_due(now):
+        polled = apply_reading(polled, key, get_retirement_policy(snapshot), snapshot.latest_now)
+        polled = replace(polled, looked_at=now)
+    return Plan(desired.why, UpdateLedger(edits.RecordActivityRead(polled, now)))
 
 
 def _should_take_readings(

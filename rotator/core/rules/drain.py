@@ -18,6 +18,11 @@ from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.rules.drain_activity import (
+    ACTIVITY_INTERVAL,
+    is_known_by_day,
+    round_up_to_listed_days,
+)
 from rotator.core.rules.spending_readings import (
     apply_reading,
     compute_spending_drained_time,
@@ -223,6 +228,8 @@ def compute_next_lookup_time(entry: RetiringKey, policy: RetirementPolicy) -> da
     drained_at = compute_spending_drained_time(entry, policy)
     if entry.usage and drained_at is not None and drained_at > entry.looked_at:
         soonest = drained_at
+    if is_known_by_day(entry.last_used_at):  # only a new day of activity can end this wait
+        soonest = max(soonest, entry.looked_at + ACTIVITY_INTERVAL)
     idle_starts = [
         start
         for start in (entry.last_used_at, _get_spending_evidence_start(entry, policy))
@@ -243,9 +250,10 @@ def _get_required_idle_duration(
     entry: RetiringKey, last_used_at: datetime | None, policy: RetirementPolicy
 ) -> timedelta:
     """Return how long a key must be idle to count as unused; longer after use while retiring."""
-    if last_used_at is None or last_used_at <= entry.since:
-        return policy.quiet_for
-    return get_idle_duration_after_late_use(policy)
+    idle = policy.quiet_for
+    if last_used_at is not None and last_used_at > entry.since:
+        idle = get_idle_duration_after_late_use(policy)
+    return round_up_to_listed_days(idle) if is_known_by_day(last_used_at) else idle
 
 
 def is_drained(
@@ -254,7 +262,7 @@ def is_drained(
     """Return whether a lookup proves that the key is no longer used.
 
     A key that expired at least ``quiet_for`` ago is unused. Any other key must have stopped
-    spending, and one of the following must also hold:
+    spending, its recorded activity must be long enough ago, and one of the following must also hold:
 
     * Its last use is long enough ago.
     * OpenRouter says that it was never used, and it was created by rotator or after 2025. For other
@@ -268,6 +276,10 @@ def is_drained(
     drained_at = compute_spending_drained_time(updated, policy)
     # Every key starts at zero, so a total of zero needs no earlier reading.
     if lookup.usage != 0 and (drained_at is None or now < drained_at):
+        return False
+    used_at = updated.last_used_at
+    is_recent = used_at and now - used_at < _get_required_idle_duration(entry, used_at, policy)
+    if is_recent and is_known_by_day(used_at):
         return False
     required_idle = _get_required_idle_duration(entry, lookup.last_used_at, policy)
     if lookup.last_used_at is not None and now - lookup.last_used_at >= required_idle:

@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from rotator.core.keys.model import IssuedKey, get_limit_period_start
 from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.rules.drain_activity import is_use_after
 from rotator.core.rules.removal import is_retired_by_removal
 from rotator.core.target import DeadlineAction, HookEvent, LimitReset
 
@@ -60,7 +61,7 @@ def was_used_late(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPoli
         for peer in snapshot.peer_entries.get(entry.hash, ())
         if isinstance(peer.key, RetiringKey) and peer.key.since > entry.since
     ]
-    return entry.last_used_at > max(switch_times)
+    return is_use_after(entry.last_used_at, max(switch_times))
 
 
 def is_awaiting_switch(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPolicy) -> bool:

@@ -12,7 +12,7 @@ from rotator.core.spending.usage import SpendAmount
 
 ACTIVITY_DAYS = 30
 
-_SETTLING_TIME = timedelta(minutes=30)
+SETTLING_TIME = timedelta(minutes=30)
 """How long a day's figures grow after midnight UTC. A request counts for the day of its start."""
 
 
@@ -116,7 +116,7 @@ def build_activity_report(
         days=days,
         rows=tuple(row for row in rows if days[0] <= row.day <= days[-1]),
         gap_days=frozenset(day for gap in gaps for day in days if day in gap),
-        is_settling=(now - _SETTLING_TIME).date() == days[-1],
+        is_settling=(now - SETTLING_TIME).date() == days[-1],
         observed_at=now,
     )
 

@@ -5,8 +5,9 @@ the planner requests. The order is fixed: the ledger, then a listing if one is n
 secret's value. Every key that the ledger tracks thus existed before the listing, and a listed key
 that has been published shows in the value.
 
-A failed read raises an error, so an absent value in a snapshot never stands for a failure. The
-plaintext of a key stays in the `Observation`, and never enters the snapshot.
+A failed read raises an error, so an absent value in a snapshot never stands for a failure. Only a
+key's activity is optional. The plaintext of a key stays in the `Observation`, and never enters the
+snapshot.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from fnmatch import fnmatchcase
 from rotator.core.keys.model import EMPTY_MAPPING, intern_value
 from rotator.core.ledger.model import Ledger, TrackedKey
 from rotator.core.model.actions import (
+    NeedKeyActivity,
     NeedKeyListing,
     NeedKeyLookup,
     NeedSecretValue,
@@ -38,7 +40,7 @@ from rotator.core.planner.drift import has_secret_drifted
 from rotator.core.reasons import Reason
 from rotator.core.rules.renames import build_inherited_ledger
 from rotator.core.target import AccessState, SecretRef, Target
-from rotator.engine.context import Context, ledger_document_name
+from rotator.engine.context import Context, ledger_document_name, log
 from rotator.engine.observation.fleet_sync import (
     get_last_spending,
     index_served_key_from_ledger,
@@ -304,6 +306,8 @@ def satisfy_needs(
                 _read_version_digests(context, observation, versions)
             case NeedKeyLookup(key):
                 look_up_key(context, observation, key)
+            case NeedKeyActivity(key):
+                _read_activity(context, observation, key)
             case _:
                 _probe_served_key(context, observation)
     observation.snapshot = replace(observation.snapshot, now=context.clock.now())
@@ -398,6 +402,20 @@ def look_up_key(context: Context, observation: Observation, key_hash: str) -> No
     observation.lookup_times[key_hash] = context.clock.monotonic()
     lookups = {**observation.snapshot.lookups, key_hash: KeyLookupResult(key, is_management_key)}
     observation.snapshot = replace(observation.snapshot, lookups=lookups)
+
+
+def _read_activity(context: Context, observation: Observation, key_hash: str) -> None:
+    """Add the last day on which a key made requests, or None if its activity is unavailable."""
+    snapshot = observation.snapshot
+    try:
+        rows = context.issuer.activity(key_hash)
+    except ServiceError as error:
+        # A management key needs no permission for the activity, so this must not stop a retirement.
+        log.info("target %s: checking an old key without activity: %s", snapshot.target.name, error)
+        rows = ()
+    last_day = max((row.day for row in rows if row.counts.requests != 0), default=None)
+    days = {**snapshot.last_active_days, key_hash: last_day}
+    observation.snapshot = replace(snapshot, last_active_days=days)
 
 
 def _probe_served_key(context: Context, observation: Observation) -> None:

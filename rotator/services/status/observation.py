@@ -355,7 +355,12 @@ def _resolve_with_values(context: Context, observation: Observation) -> None:
 
     Steps that change only the ledger are applied in memory.
     """
-    observation.snapshot = replace(observation.snapshot, may_read_values=True)
+    # A request for the activity could not be recorded, so it would be repeated by every command.
+    ledger = observation.snapshot.observed_ledger.ledger
+    unread = dict.fromkeys(key.hash for key in ledger.retiring) if ledger else {}
+    observation.snapshot = replace(
+        observation.snapshot, may_read_values=True, last_active_days=unread
+    )
     while isinstance((plan := resolve_plan(context, observation)).action, UpdateLedger):
         observation.snapshot = preview_ledger_update(observation.snapshot, plan.action)
 

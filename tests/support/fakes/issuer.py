@@ -5,13 +5,15 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 from functools import partial
 from typing import TypeVar
 
 from rotator.core.keys.attachments import MAX_ALLOWLIST_KEYS, Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
 from rotator.core.keys.model import IssuedKey, KeyLimit, KeySelfInfo, NewKeySpec, Workspace
+from rotator.core.spending.activity import ActivityCounts, ActivityRow
+from rotator.core.spending.usage import SpendAmount
 from rotator.errors import RejectedError, TooLargeError, TransientError, UnauthorizedError
 from rotator.ports import MintedKey
 from rotator.secret import Secret
@@ -43,6 +45,7 @@ class FakeAccount:
         hangs: whether calls about attachments time out.
         credit: the remaining credits.
         limited_at: when each key's limit was last set, by hash.
+        free_request_days: by hash, the days of the requests that `use_unreported` has made.
         on_make: called with the specification before a key is created.
         on_disable: called with the hash before a key is disabled.
         on_enable: called with the hash before a key is enabled.
@@ -67,6 +70,7 @@ class FakeAccount:
     hangs: bool = False
     credit: float | None = None
     limited_at: dict[str, datetime] = field(default_factory=dict)
+    free_request_days: dict[str, set[date]] = field(default_factory=dict)
     on_make: Callable[[NewKeySpec], None] = lambda _: None
     on_disable: Callable[[str], None] = lambda _: None
     on_enable: Callable[[str], None] = lambda _: None
@@ -251,6 +255,18 @@ class FakeAccount:
         usage = (self.keys[key_hash].usage or 0.0) + spent
         return self.change(key_hash, last_used_at=self.now(), usage=usage)
 
+    def use_unreported(self, key_hash: str) -> None:
+        """Simulate a free request that `last_used_at` ignores, so that only the activity has it."""
+        self.free_request_days.setdefault(key_hash, set()).add(self.now().date())
+
+    def list_activity(self, key_hash: str | None) -> tuple[ActivityRow, ...]:
+        """Return a row for each completed day on which `use_unreported` was called for a key."""
+        return tuple(
+            ActivityRow(day, "vendor/small:free", SpendAmount(), ActivityCounts(requests=1))
+            for day in self.free_request_days.get(key_hash, ())
+            if day < self.now().date()
+        )
+
     def has_workspace(self, workspace: str | None) -> bool:
         """Return whether a workspace exists. None stands for the default workspace."""
         if workspace is None:
@@ -429,8 +445,8 @@ class FakeIssuer:
         left = self.credit()
         return (0.0, 0.0) if left is None else (1000.0 + left, 1000.0)
 
-    def activity(self):
-        return self._call("activity", tuple)
+    def activity(self, key_hash=None):
+        return self._call("activity", lambda: self.account.list_activity(key_hash))
 
     def _call(
         self,

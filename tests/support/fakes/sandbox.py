@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from rotator.adapters.openrouter.activity import _parse_row
 from rotator.adapters.openrouter.keys import KeyParser, build_create_body
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
@@ -64,6 +65,13 @@ class SandboxIssuer:
                 return None
 
         return self._call("get", get)
+
+    def activity(self, key_hash=None):
+        def read():
+            query = {} if key_hash is None else {"api_key_hash": key_hash}
+            return tuple(map(_parse_row, self.account.activity(self._authorization, query)["data"]))
+
+        return self._call("activity", read)
 
     def set_disabled(self, key_hash: str, disabled: bool) -> IssuedKey:
         name = "disable" if disabled else "enable"

@@ -27,7 +27,14 @@ from rotator.core.ledger.model import (
     RetiringKey,
     ServedKey,
 )
-from rotator.core.model.actions import Action, FenceSecret, Plan, RecoverClaim, UpdateLedger
+from rotator.core.model.actions import (
+    Action,
+    FenceSecret,
+    NeedKeyActivity,
+    Plan,
+    RecoverClaim,
+    UpdateLedger,
+)
 from rotator.core.model.snapshot import (
     ClaimIds,
     KeyLookupResult,
@@ -40,6 +47,7 @@ from rotator.core.model.snapshot import (
     TargetListing,
 )
 from rotator.core.planner.plan import plan_target as plan_of
+from rotator.core.planner.plan import preview_ledger_update
 from rotator.core.reasons import Reason
 from rotator.core.target import DrainPolicy, RotationPolicy, SecretRef, Target
 
@@ -257,8 +265,14 @@ FOREIGN = ForeignValue(3, WRITTEN, NOW - DAY)
 
 
 def plan(observed: Snapshot, now: datetime = NOW) -> Plan:
-    """Plan for the snapshot with the local clock set to `now`."""
-    return plan_of(replace(observed, now=now))
+    """Plan for the snapshot with the local clock set to `now`, past any check of empty activity."""
+    observed = replace(observed, now=now)
+    planned = plan_of(observed)
+    match planned.needs:
+        case (NeedKeyActivity(key),):
+            observed = replace(observed, last_active_days={key: None})
+            return plan(preview_ledger_update(observed, plan_of(observed).action), now)
+    return planned
 
 
 K = TypeVar("K", bound=Action)

@@ -22,6 +22,7 @@ from rotator.core.model.actions import (
     DisableOldKey,
     EnableServedKey,
     FenceSecret,
+    NeedKeyActivity,
     NeedKeyListing,
     NeedKeyLookup,
     NeedSecretValue,
@@ -144,6 +145,8 @@ class World:
                     key: KeyLookupResult(self.keys.get(key)),
                 }
                 return replace(snapshot, lookups=lookups)
+            case NeedKeyActivity(key):
+                return replace(snapshot, last_active_days={**snapshot.last_active_days, key: None})
             case NeedKeyListing():
                 return replace(snapshot, listing=self._listing(snapshot))
             case NeedServedKeyProbe():

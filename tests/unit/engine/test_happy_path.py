@@ -53,9 +53,10 @@ def test_a_rotation_costs_no_more_calls_than_allowed() -> None:
     assert harness.account.deleted
     shared = harness.faults.calls.count("openrouter.policies")
     assert shared == 1
-    assert counts["openrouter"] - shared <= 10, harness.faults.calls
+    # Two of these are the old key's activity, and the lookup that follows its record.
+    assert counts["openrouter"] - shared <= 12, harness.faults.calls
     # Two of these read the known files, which another configuration may have recorded.
-    assert counts["vault"] <= 22, harness.faults.calls
+    assert counts["vault"] <= 23, harness.faults.calls
 
 
 def test_a_requested_rotation_happens_once() -> None:

@@ -67,6 +67,7 @@ ALL: tuple[LedgerEdit, ...] = (
     edits.ClearPendingDisable(),
     edits.RecordKeyDeleted(B),
     edits.record_usage_reading(retiring(B, last_used_at=NOW - DAY, quiet_since=NOW - HOUR), NOW),
+    edits.RecordActivityRead(retiring(B), NOW),
     edits.mark_manually_enabled(B),
     edits.clear_secret_recreated(B),
     edits.MarkLeftBehind(B),

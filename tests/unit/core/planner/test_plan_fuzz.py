@@ -9,6 +9,7 @@ from rotator.core.ledger.edits import CreateLedger
 from rotator.core.model.actions import (
     EnableServedKey,
     FenceSecret,
+    NeedKeyActivity,
     NeedKeyListing,
     NeedKeyLookup,
     NeedSecretValue,
@@ -43,6 +44,8 @@ def check_only_missing_observations_are_requested(snapshot: Snapshot) -> None:
                 assert not set(versions) & set(snapshot.version_digests)
             case NeedKeyLookup(key):
                 assert key not in snapshot.lookups
+            case NeedKeyActivity(key):
+                assert key not in snapshot.last_active_days
             case NeedKeyListing():
                 assert snapshot.listing is not None
                 assert not snapshot.listing.is_fresh
@@ -54,7 +57,9 @@ def check_no_forbidden_value_is_requested(snapshot: Snapshot) -> None:
     plan = plan_target(snapshot)
     if not snapshot.may_read_values:
         assert not any(
-            isinstance(n, NeedSecretValue | NeedSecretVersions | NeedServedKeyProbe)
+            isinstance(
+                n, NeedSecretValue | NeedSecretVersions | NeedServedKeyProbe | NeedKeyActivity
+            )
             for n in plan.needs
         )
 

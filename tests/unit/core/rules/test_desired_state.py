@@ -27,6 +27,7 @@ from tests.unit.core.builders import (
     issued,
     key_lookups,
     ledger,
+    plan,
     retiring,
     served,
     snapshot,
@@ -102,10 +103,10 @@ def test_an_old_key_is_disabled_after_the_last_grace_period_of_all_ledgers_that_
         ledger(retiring=(retiring(B, since=NOW - 9 * DAY),)),
         lookups=key_lookups(issued(B, last_used_at=NOW - 8 * DAY)),
     )
-    assert isinstance(plan_target(old).action, DisableOldKey)
+    assert isinstance(plan(old).action, DisableOldKey)
     assert plan_target(with_peer_entry(old, retiring(B, since=NOW - HOUR))).action is None
     assert isinstance(
-        plan_target(with_peer_entry(old, retiring(B, since=NOW - 8 * DAY))).action, DisableOldKey
+        plan(with_peer_entry(old, retiring(B, since=NOW - 8 * DAY))).action, DisableOldKey
     )
     assert plan_target(with_peer_entry(old, retiring(B, since=NOW - HOUR))).wake_at == (
         NOW - HOUR + old.ledger.policy.grace + timedelta(seconds=1)

@@ -315,6 +315,8 @@ def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
     new_calls = harness.faults.calls[before:]
     assert (f"openrouter.{stage}" in new_calls) is goes
     if goes:
+        if stage == "disable":  # the check of the activity has its own lookup
+            new_calls.remove("openrouter.get")
         assert new_calls.count("openrouter.get") == (1 if deed == "at most" else 2)
         assert new_calls.count("vault.metadata") == 1, "in the very same pass"
     else:

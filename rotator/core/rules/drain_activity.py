@@ -1,0 +1,46 @@
+"""A key's activity, the second witness of the drain check.
+
+OpenRouter does not document whether `last_used_at` follows requests that cost nothing, but the
+activity lists them. It has only completed UTC days, so such a use is recorded as the last
+microsecond of its day. That value distinguishes it from a use whose time is known.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, date, datetime, time, timedelta
+from math import ceil
+
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.model import RetiringKey
+from rotator.core.spending.activity import SETTLING_TIME
+
+ACTIVITY_INTERVAL = timedelta(days=1)
+"""The least time between two requests for one key's activity, which gains one day at a time."""
+
+
+def is_known_by_day(used_at: datetime | None) -> bool:
+    """Return whether a recorded use comes from the activity, so that only its day is known."""
+    return used_at is not None and used_at.time() == time.max
+
+
+def is_use_after(used_at: datetime, moment: datetime) -> bool:
+    """Return whether a use certainly came after a moment. A request on the same day may not have."""
+    return used_at.date() > moment.date() if is_known_by_day(used_at) else used_at > moment
+
+
+def round_up_to_listed_days(idle: timedelta) -> timedelta:
+    """Return how long after the end of a day the activity can show that a key was idle for `idle`."""
+    return timedelta(days=ceil(idle / timedelta(days=1))) + SETTLING_TIME
+
+
+def apply_activity(
+    entry: RetiringKey, key: IssuedKey, last_day: date | None, now: datetime
+) -> RetiringKey:
+    """Return the entry with the last day of the key's activity, if `last_used_at` misses that day."""
+    if last_day is None or (key.last_used_at is not None and last_day <= key.last_used_at.date()):
+        return entry
+    # OpenRouter's day may end before ours, and a use in the future would be taken for a wrong clock.
+    day_end = datetime.combine(min(last_day, now.date() - timedelta(days=1)), time.max, UTC)
+    is_later_use_known = entry.last_used_at is not None and day_end < entry.last_used_at <= now
+    return entry if is_later_use_known else replace(entry, last_used_at=day_end)
