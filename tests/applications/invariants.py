@@ -158,6 +158,8 @@ class Checker:
                 self._report(
                     "an application with a working hook has a working key", str(application)
                 )
+            if application.change == "stale":
+                self._check_key_in_use(application)
             if application.target.setup is Setup.LIMITED:
                 self._check_limit(application.target)
             if application.target.setup is not Setup.PUSHED:
@@ -172,6 +174,11 @@ class Checker:
 
     def _list_working_keys(self, target: Target) -> set[str]:
         return set(filter(self._machine.works, self._list_keys(target)))
+
+    def _check_key_in_use(self, application: Application) -> None:
+        has_leaked = (application.target.revoked_at or START) >= application.change_began
+        if not has_leaked and not self._machine.works(application.loaded_key):
+            self._report("an old key that is used daily keeps working", str(application))
 
     def _check_limit(self, target: Target) -> None:
         """The keys can spend if, and only if, all keys together have not reached the limit."""

@@ -8,11 +8,12 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, chdir, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
+from math import ceil
 from pathlib import Path
 from unittest.mock import patch
 
@@ -25,8 +26,13 @@ from rotator.sandbox.server import Sandbox
 
 START = datetime(2027, 1, 4, 10, tzinfo=UTC)
 
-RESTART = "echo >> restarts; test ! -e broken && cp .env loaded && test ! -e flaky"
-"""Loads the key unless the file `broken` exists. With the file `flaky`, it fails afterwards."""
+RESTART = (
+    "echo >> restarts; test -e stale || { test ! -e broken && cp .env loaded && test ! -e flaky; }"
+)
+"""Loads the key unless the file `broken` exists. With the file `flaky`, it fails afterwards.
+
+With the file `stale`, it succeeds without loading the key, as `docker compose restart` does.
+"""
 
 PUSH = f'echo "OPENROUTER_API_KEY=$(cat)" > .env; {RESTART}'
 """Saves the key in a file that rotator does not know, and restarts."""
@@ -84,6 +90,7 @@ class Application:
 
     Attributes:
         change: the owner's change that rotator has not been told about yet, or "".
+        change_began: when the owner made that change.
         change_ends: when the owner completes or undoes that change.
     """
 
@@ -91,6 +98,7 @@ class Application:
     directory: Path
     traffic: Traffic
     change: str = ""
+    change_began: datetime = START
     change_ends: datetime = START
     last_request: datetime = START
 
@@ -165,6 +173,15 @@ class Machine:
         """Return the key in each of the store's files, by the name that `add` gave the file."""
         files = (self.store / "secret").glob("*.env")
         return {file.stem: key for file in files if (key := read_active_key(file))}
+
+    def pass_time(self, duration: timedelta, applications: Collection[Application]) -> None:
+        """Advance the clock, and send the due requests. Free models are called at least daily."""
+        steps = ceil(duration / timedelta(days=1))
+        for remaining in reversed(range(steps)):
+            self.clock.advance(duration / steps)
+            for application in applications:
+                if remaining == 0 or application.traffic is Traffic.FREE:
+                    self.send_requests(application)
 
     def send_requests(self, application: Application) -> None:
         """Send the request that is due by an application's traffic. A rejection is ignored."""

@@ -109,9 +109,13 @@ class Owner:
     def _begin_change(self, application: Application) -> None:
         target = application.target
         change = self._random.choice(PUSH_CHANGES if target.setup is Setup.PUSHED else CHANGES)
+        hides_use = self._machine.account.deviations.last_used_at_ignores_free_calls
+        if hides_use and application.traffic is Traffic.FREE:
+            change = self._random.choice((change, "stale", "stale"))
         days = self._random.choice((0, 3, 20, 50))
         self._machine.note(f"{application}: {change}, for {days} days")
         application.change = change
+        application.change_began = self._machine.clock()
         application.change_ends = self._machine.clock() + timedelta(days=days)
         match change:
             case "move":
@@ -138,6 +142,8 @@ class Owner:
                 self._leak(application)
             else:
                 self._machine.rotator("rotate", target.name)
+        elif change == "stale":
+            self._machine.rotator("rotate", target.name)
 
     def _complete_change(self, application: Application) -> None:
         change = application.change
@@ -164,6 +170,9 @@ class Owner:
                     self._reuse_name(former_name, target)
             case "delete":
                 self._remove(application)
+            case "stale":
+                (application.directory / change).unlink()
+                shutil.copy(application.env_file, application.directory / "loaded")
             case _:
                 (application.directory / change).unlink()
                 # Either rotator retries within the hour, or it must say what to do.

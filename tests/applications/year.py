@@ -22,6 +22,7 @@ def live_through_year(seed: int, home: Path) -> dict[str, str]:
     """Return each violated invariant, with the events that led to its first violation.
 
     To save time, the schedule runs only every few days. It sometimes runs hourly while a hook fails.
+    With an even seed, `last_used_at` ignores free requests, and one application makes only those.
     """
     random = Random(seed)
     with open_machine(home, seed) as machine:
@@ -29,7 +30,12 @@ def live_through_year(seed: int, home: Path) -> dict[str, str]:
         owner = Owner(machine, checker, random)
         owner.install(Setup.LIMITED, Traffic.BUSY)
         setups = (Setup.SHARED, Setup.SHARED, Setup.PUSHED)
-        for setup, traffic in zip(setups, random.sample(list(Traffic), 3), strict=True):
+        traffics = random.sample(list(Traffic), 3)
+        if seed % 2 == 0:
+            machine.account.deviations.last_used_at_ignores_free_calls = True
+            if Traffic.FREE not in traffics:
+                traffics[random.randrange(3)] = Traffic.FREE
+        for setup, traffic in zip(setups, traffics, strict=True):
             owner.install(setup, traffic)
         checker.follow_keys(owner.applications)
         intervals: list[float] = []
@@ -41,9 +47,7 @@ def live_through_year(seed: int, home: Path) -> dict[str, str]:
             checker.follow_keys(owner.applications)
             hours = intervals.pop(0) if intervals else random.uniform(48, 260)
             for _ in range(2):
-                machine.clock.advance(timedelta(hours=hours / 2))
-                for application in owner.applications:
-                    machine.send_requests(application)
+                machine.pass_time(timedelta(hours=hours / 2), owner.applications)
             checker.run_and_check(owner.applications)
         return checker.violations
 
