@@ -103,6 +103,13 @@ def compute_wait_end(snapshot: Snapshot) -> datetime | None:
     return snapshot.now + wait - elapsed + VAULT_CLOCK_RESOLUTION if is_waiting else None
 
 
+def is_delivery_urgent(snapshot: Snapshot) -> bool:
+    """Return whether the delivery replaces a key that has leaked, or has just been revoked."""
+    previous = snapshot.ledger.find_last_retired_key()
+    is_emergency = snapshot.request is not None and snapshot.request.compromised
+    return is_emergency or (previous is not None and previous.compromised) or _is_outage(snapshot)
+
+
 def _is_outage(snapshot: Snapshot) -> bool:
     """Return whether an application may have a key that was revoked within the last day."""
     revoked_at = find_last_revocation(snapshot)

@@ -22,6 +22,7 @@ from rotator.core.model.application_files import (
     HookResult,
 )
 from rotator.core.reasons import Reason
+from rotator.core.rules.delivery_retries import is_delivery_urgent
 from rotator.core.rules.hook_order import find_stopping_hook, is_waiting_for_files, list_readers
 from rotator.core.rules.known_files import (
     format_file_problem,
@@ -160,6 +161,7 @@ class _Delivery:
         """Lock the application, so that a command and a scheduled run do not both restart it.
 
         The lock is added to `held_locks`. After a long wait, the hooks run without the lock.
+        Routine restarts are also spaced out. They wait without the lock, which a leak may need.
 
         Raises:
             ActionFailedError: another process has attempted this delivery, or its key is no longer
@@ -170,14 +172,19 @@ class _Delivery:
         if not snapshot.target.files or not snapshot.select_hooks(HookEvent.PUBLISHED):
             return
         deadline = context.clock.monotonic() + _MAX_LOCK_WAIT_SECONDS
-        while (lock := context.files.try_lock(snapshot.target.files[0])) is None:
+        path = snapshot.target.files[0]
+        application = path.rpartition("/")[0]
+        restarts = context.fleet.restarts
+        is_urgent = is_delivery_urgent(snapshot)
+        while (now := context.clock.monotonic()) <= deadline:
+            may_restart = is_urgent or not restarts.is_at_limit(application, now)
+            if may_restart and (lock := context.files.try_lock(path)) is not None:
+                held_locks.enter_context(lock)
+                break
             if context.is_stopping():
                 raise ShutdownRequestedError("asked to stop")
-            if context.clock.monotonic() > deadline:
-                break
             context.clock.sleep(_LOCK_POLL_SECONDS)
-        if lock is not None:
-            held_locks.enter_context(lock)
+        held_locks.callback(lambda: restarts.record(application, context.clock.monotonic()))
         ledger = self._require_deliverable_key()
         # A file that this attempt changed may have been changed after the other process's restart.
         if self._action.replacements:

@@ -31,6 +31,7 @@ from rotator.engine.fleet.trackers import (
     InheritanceWarnings,
     InterruptedClaims,
     LimitHistory,
+    RestartHistory,
 )
 
 
@@ -59,6 +60,7 @@ class Fleet:
     shutdown: ShutdownBarrier = field(default_factory=ShutdownBarrier)
     account_type: AccountTypeCache = field(default_factory=AccountTypeCache)
     interrupted_claims: InterruptedClaims = field(default_factory=InterruptedClaims, kw_only=True)
+    restarts: RestartHistory = field(default_factory=RestartHistory, kw_only=True)
 
     @classmethod
     def for_targets(cls, targets: Iterable[Target], *, complete: bool = True) -> Fleet:
