@@ -7,6 +7,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 
+FREE_ROUTER = "openrouter/free"
+"""OpenRouter's router for free models."""
+
 
 class SelftestCheck(StrEnum):
     """An assumption about OpenRouter, in checking order. `--json` prints the values: keep them."""
@@ -180,8 +183,8 @@ _IMPACTS = {
         "it still works. Do not move managed keys, or use a management key for the whole account."
     ),
     SelftestCheck.LAST_USED_AT: (
-        "An old key whose requests cost nothing may be disabled while it is in use. Set `grace` "
-        "longer than any application caches its key, and `drain.quiet_for` well above 5 minutes."
+        "Only the activity shows an old key's free requests, a day late, and not for customers. Let "
+        "the management key read it, and set `grace` longer than any application caches its key."
     ),
     SelftestCheck.RATE_LIMITS: (
         "Rotations and listings take longer, because rotator waits and retries. Lower "
@@ -215,7 +218,7 @@ class AssumptionResult:
 
 @dataclass(frozen=True, slots=True)
 class SelftestOptions:
-    """The inputs of the opt-in checks. A check whose input is None is skipped.
+    """The inputs of the opt-in checks. A check whose input is None is skipped or shortened.
 
     Attributes:
         free_model: a model that costs nothing, for `last_used_at`.

@@ -57,7 +57,7 @@ class OpenRouterProbe:
         )
         self._client = OpenRouterClient(settings.base_url, transport_config, None)
         self._issuer = OpenRouterIssuer(settings, lambda: management_key, clock)
-        self._timeout = settings.timeout.total_seconds()
+        self.timeout = settings.timeout.total_seconds()
         self._management_key = management_key
         self._workspace = workspace
         self._clock = clock
@@ -140,7 +140,7 @@ class OpenRouterProbe:
         new key's plaintext is moved from the body into a `Secret`, so that it cannot be printed.
         """
         credential = credential or self._management_key
-        result = self._client.send(method, path, credential, self._timeout, query=query, body=body)
+        result = self._client.send(method, path, credential, self.timeout, query=query, body=body)
         had_no_effect = errors.is_known_no_op(result)
         if isinstance(result, NoResponse):
             cause, advice = result.problem

@@ -30,6 +30,7 @@ from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, print_json, p
 from rotator.config import Config
 from rotator.core.formatting import format_exact_money, format_timestamp, pluralize
 from rotator.core.selftest import (
+    FREE_ROUTER,
     UNTRIED_WRITE_ROUTES,
     AssumptionResult,
     LeftoverKey,
@@ -52,9 +53,9 @@ _INDENT = 9
 
 
 def _parse_free_model(value: str) -> str:
-    """Return ``--free-model`` unchanged, or reject it unless it is ``VENDOR/MODEL:free``."""
-    if not _MODEL_PATTERN.fullmatch(value) or not value.endswith(":free"):
-        raise click.BadParameter("must be a model that costs nothing, such as VENDOR/MODEL:free")
+    """Return ``--free-model`` unchanged, or reject it unless it costs nothing."""
+    if value != FREE_ROUTER and not (_MODEL_PATTERN.fullmatch(value) and value.endswith(":free")):
+        raise click.BadParameter(f"must cost nothing: use {FREE_ROUTER} or VENDOR/MODEL:free")
     return value
 
 
@@ -84,7 +85,7 @@ def _parse_key_hash_option(value: str) -> str:
     "--free-model",
     type=_parse_free_model,
     metavar="MODEL",
-    help="Call this :free model to check that OpenRouter reports when a key was last used.",
+    help="Call this free model for up to ten minutes, and fail unless OpenRouter reports the key's last use.",
 )
 @click.option(
     "--paid-model",
@@ -120,7 +121,7 @@ def selftest(
 ) -> int:
     """Test rotator's assumptions about OpenRouter against your own account.
 
-    The test takes about a minute. It creates a few test keys, which have a limit of at most $0.01 and
+    The test takes one to three minutes. It creates a few test keys, which have a limit of at most $0.01 and
     expire in an hour. It deletes them afterwards, even after a failure or Ctrl-C. By default it
     spends nothing. It changes no other keys, so it is safe to run while the daemon is running.
 
@@ -196,10 +197,11 @@ def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
         f"it changes and deletes only these keys, in at most {preview.max_writes} writes, "
         "and takes about a minute."
     )
-    if options.free_model:
-        print_notice(
-            f"it will call {options.free_model} up to 10 times, which adds up to 10 minutes."
-        )
+    most = 10 if options.free_model else 2
+    print_notice(
+        f"to check `last_used_at`, it will call {options.free_model or FREE_ROUTER} up to {most} "
+        f"times with a test key, which adds up to {most} minutes."
+    )
     if options.paid_model:
         print_notice(
             f"it will call {options.paid_model} once with a key whose limit is $0. "
@@ -258,7 +260,7 @@ def _print_summary(report: SelftestReport, options: SelftestOptions, *, verbose:
 
 
 def _print_unchecked(report: SelftestReport, options: SelftestOptions, *, verbose: bool) -> None:
-    """Print what the self-test has not checked, ending with the most important assumption."""
+    """Print what the self-test has not checked, ending with the check of `last_used_at`."""
     skipped = {
         result.check: result.detail
         for result in report.results
@@ -273,9 +275,9 @@ def _print_unchecked(report: SelftestReport, options: SelftestOptions, *, verbos
     for route in UNTRIED_WRITE_ROUTES if verbose else ():
         echo(f"  {route}")
     if (cause := skipped.get(SelftestCheck.LAST_USED_AT)) is not None:
+        advice = "" if options.free_model else " --free-model waits longer, with any free model."
         echo(
-            "The most important check, whether OpenRouter reports a key's last use, was skipped: "
-            f"{cause if options.free_model else 'add `--free-model MODEL:free`'}.",
+            f"It is not confirmed that OpenRouter reports a key's last use: {cause}.{advice}",
             color=WARNING_COLOR,
         )
 

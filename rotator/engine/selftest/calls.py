@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from http import HTTPStatus
+from math import inf
 
 from rotator.engine.selftest.probe import ProbeResponse
 from rotator.errors import Problem, ShutdownRequestedError
@@ -34,6 +35,7 @@ class ProbeCallRunner:
     def __init__(self, clock: Clock, stopping: Callable[[], bool], writes_per_minute: int) -> None:
         """Begin with the whole budget. The first write is not delayed."""
         self.clock = clock
+        self.deadline = inf
         self.total = 0
         self.writes = 0
         self.rate_limited_count = 0
@@ -118,9 +120,12 @@ class ProbeCallRunner:
     def sleep(self, seconds: float) -> None:
         """Wait, and raise `ShutdownRequestedError` as soon as the process is asked to stop.
 
-        With zero or negative `seconds`, this only checks for the stop.
+        With zero or negative `seconds`, this only checks for the stop. A wait that would end after
+        `self.deadline` raises `InconclusiveError`.
         """
         deadline = self.clock.monotonic() + seconds
+        if deadline > self.deadline:
+            raise InconclusiveError("OpenRouter's responses were too slow, or were rate-limited")
         while not self._stopping():
             remaining = deadline - self.clock.monotonic()
             if remaining <= 0:

@@ -122,6 +122,8 @@ class AccountReader(Protocol):
 class Probe(Protocol):
     """OpenRouter's API in one workspace. Each call is sent once, and none raises an error."""
 
+    timeout: float
+
     def current_key(self, secret: Secret | None = None) -> ProbeResponse:
         """Return the raw response to ``GET /key`` with a key, by default the management key."""
         ...

@@ -54,8 +54,9 @@ _CHECKS_BY_STEP: dict[SelftestStep, tuple[SelftestCheck, ...]] = {
     ),
     timing_checks.check_deleted_key_not_found: (SelftestCheck.DELETED_KEY_NOT_FOUND,),
     account_checks.check_other_workspace_key: (SelftestCheck.OTHER_WORKSPACE_KEY,),
-    timing_checks.check_last_used_at: (SelftestCheck.LAST_USED_AT,),
     account_checks.check_rate_limits: (SelftestCheck.RATE_LIMITS,),
+    # Last, so that a 429 during this check fails no other.
+    timing_checks.check_last_used_at: (SelftestCheck.LAST_USED_AT,),
 }
 """Each step with the checks that it decides. Those that it yields no result for are skipped."""
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from http import HTTPStatus
+from math import inf
 
 from rotator.core.keys.model import ASSUMED_PROPAGATION_SECONDS, NewKeySpec
-from rotator.core.selftest import AssumptionResult, SelftestCheck
+from rotator.core.selftest import FREE_ROUTER, AssumptionResult, SelftestCheck, SelftestVerdict
 from rotator.engine.selftest.calls import InconclusiveError
 from rotator.engine.selftest.key_checks import wait_until_accepted
 from rotator.engine.selftest.probe import ProbeResponse, parse_non_negative_number
@@ -15,6 +16,7 @@ from rotator.engine.selftest.state import NotApplicableError, SelftestRun
 from rotator.engine.selftest.throwaway import (
     MAX_LIMIT_DOLLARS,
     VISIBILITY_TIMEOUT_SECONDS,
+    KeyCreationRejectedError,
     ThrowawayKey,
     is_delete_confirmed,
 )
@@ -28,6 +30,7 @@ _MAX_PROPAGATION_SECONDS = 120.0
 """Seconds after which the test stops waiting, whatever OpenRouter has announced."""
 
 _LAST_USED_TIMEOUT_SECONDS = 300.0
+_BRIEF_LAST_USED_TIMEOUT_SECONDS = 40.0
 _MODEL_CALL_INTERVAL_SECONDS = 60.0
 
 
@@ -177,39 +180,55 @@ def check_deleted_key_not_found(run: SelftestRun) -> Iterator[AssumptionResult]:
 def check_last_used_at(run: SelftestRun) -> Iterator[AssumptionResult]:
     """Yield a passed result if free requests set `last_used_at` and later advance it.
 
-    This creates a test key and calls the model for up to ten minutes. Skipped without
-    `--free-model`.
+    With `--free-model`, this takes up to ten minutes. Otherwise it takes up to two, which is too
+    short to refute the assumption, so every failure only skips the check.
     """
-    check, model = SelftestCheck.LAST_USED_AT, run.options.free_model
-    if model is None:
-        raise NotApplicableError("needs model calls: add --free-model MODEL")
+    if run.options.free_model is not None:
+        yield _test_last_used_at(run, run.options.free_model, _LAST_USED_TIMEOUT_SECONDS)
+        return
+    timeout = run.probe.timeout
+    # A request that starts just before the deadline must also end within the two minutes.
+    run.probe.timeout = min(timeout, 25.0)
+    run.calls.deadline = run.calls.clock.monotonic() + 90.0
+    try:
+        result = _test_last_used_at(run, FREE_ROUTER, _BRIEF_LAST_USED_TIMEOUT_SECONDS)
+    except (InconclusiveError, KeyCreationRejectedError) as error:
+        result = SelftestCheck.LAST_USED_AT.skipped(str(error))
+    finally:
+        run.probe.timeout = timeout
+        run.calls.deadline = inf
+    yield result if result.verdict is SelftestVerdict.PASS else result.check.skipped(result.detail)
+
+
+def _test_last_used_at(run: SelftestRun, model: str, seconds: float) -> AssumptionResult:
+    """Create a test key, and wait up to `seconds` for each of two changes of its `last_used_at`."""
+    check = SelftestCheck.LAST_USED_AT
     run.require_primary()
     # A key of its own, because an earlier GET /key could move the field late.
     key = run.keys.create(NewKeySpec("usage", MAX_LIMIT_DOLLARS))
-    previous, lags = key.stored.get("last_used_at"), []
+    previous, lags = key.stored.get("last_used_at"), list[str]()
     for verb in ("was not set", "did not move again"):
-        moved = _use_until_recorded(run, key, model, previous)
+        run.calls.sleep(2.0 if lags else 0.0)  # the field may have whole seconds only
+        moved = _use_until_recorded(run, key, model, previous, seconds)
         if moved is None:
-            yield check.failed(f"last_used_at {verb} in {_LAST_USED_TIMEOUT_SECONDS:.0f} s of use")
-            return
+            return check.failed(f"last_used_at {verb} in {seconds:.0f} s of use")
         previous, lag = moved
         lags.append(f"{lag:.0f} s")
-        run.calls.sleep(2.0)  # the field may have whole seconds only
-    yield check.passed(f"last_used_at followed free requests after {' and '.join(lags)}")
+    return check.passed(f"last_used_at followed free requests after {' and '.join(lags)}")
 
 
 def _use_until_recorded(
-    run: SelftestRun, key: ThrowawayKey, model: str, previous: object
+    run: SelftestRun, key: ThrowawayKey, model: str, previous: object, seconds: float
 ) -> tuple[object, float] | None:
     """Use a key once a minute until `last_used_at` changes. Returns the new value and the delay.
 
-    Returns None if the field is still `previous` after `_LAST_USED_TIMEOUT_SECONDS`.
+    Returns None if the field is still `previous` after `seconds`.
 
     A failed model call or key read raises `InconclusiveError`.
     """
     next_call = 0.0
-    for elapsed in run.calls.polls(_LAST_USED_TIMEOUT_SECONDS, interval=10.0):
-        if next_call <= elapsed < _LAST_USED_TIMEOUT_SECONDS:
+    for elapsed in run.calls.polls(seconds, interval=10.0):
+        if next_call <= elapsed < seconds:
             next_call += _MODEL_CALL_INTERVAL_SECONDS
             # Bypass `calls`, because a busy model's 429 is not a rate limit of the account.
             response = run.probe.complete(key.secret, model)

@@ -22,7 +22,7 @@ class Deviations:
     last_used_at_lag_seconds: float = 0
     """A request appears in `last_used_at` only after this delay."""
     last_used_at_ignores_free_calls: bool = False
-    """A call to a `:free` model does not update `last_used_at`."""
+    """A call to a free model does not update `last_used_at`."""
     last_used_at_missing: bool = False
     """Responses omit the field."""
     key_lookup_counts_as_use: bool = False

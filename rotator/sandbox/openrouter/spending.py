@@ -79,7 +79,7 @@ class SpendingEndpoints(AccountState):
                 raise ApiError(401, "User not found.")  # Seen live: Davidvandijcke/coarse#173.
             model = str(body.get("model", DEFAULT_MODEL))
             self._require_allowed_model(key, model)
-            free = model.endswith(":free")
+            free = model.endswith(":free") or model == "openrouter/free"
             # A free model passes the key's own limit. Seen live: dAAAb/canfly-ai at ba030cfb.
             budgets = [row for row in self._budgets(key) if not free or row["scope"] != "key_limit"]
             budget = find_effective_budget(budgets)

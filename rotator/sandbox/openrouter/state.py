@@ -49,7 +49,7 @@ class AccountState:
         self.total_credits = 1000.0
         """The credits that the account has bought, in USD."""
         self.completion_cost = 0.000_01
-        """What a completion costs, in USD. A `:free` model costs nothing."""
+        """What a completion costs, in USD. `openrouter/free` and `:free` models cost nothing."""
         self.propagation_seconds: float = 0
         """How long a disabled or deleted key is still accepted, as the responses report."""
         self.policies_available = True

@@ -45,6 +45,6 @@ def test_a_daemon_ignores_the_keys_of_a_selftest(stand: Stand, monkeypatch, capl
     assert caplog.messages == []
     resyncs = [event for event in events if event["event"] == "resync"]
     assert {event["orphans"] for event in resyncs} == {0}
-    assert max(event["foreign"] for event in resyncs) == 5
+    assert max(event["foreign"] for event in resyncs) == 6
     assert not any(key in str(events) for key in stand.issued().keys() - {stand.served()})
     assert stand.call("status").exit_code == 0

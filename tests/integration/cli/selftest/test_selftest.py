@@ -14,11 +14,13 @@ from urllib.parse import urlsplit
 import pytest
 from click.testing import CliRunner
 
+from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter.client import OpenRouterClient
 from rotator.adapters.openrouter.probe import OpenRouterProbe
 from rotator.cli import app
 from rotator.cli.common import standalone
 from rotator.core.selftest import SelftestCheck
+from rotator.engine.selftest.throwaway import ThrowawayKeys
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import key_hash
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
@@ -139,15 +141,90 @@ def test_every_check_can_pass_and_nothing_else_changes(stand: Stand) -> None:
     assert not stand.audit.exists()
 
 
-def test_by_default_no_model_is_called_and_what_was_not_checked_is_skipped(stand: Stand) -> None:
+def test_by_default_only_the_free_router_is_called_and_the_plan_says_so(stand: Stand) -> None:
     result = stand.call("selftest", "--yes")
     assert result.exit_code == 0, result.output
     assert set(re.findall(r"\w+", result.stdout)) & set(SelftestCheck) == {
-        "zero_limit_blocks", "key_creator", "listing_page_size", "other_workspace_key", "last_used_at",
+        "zero_limit_blocks", "key_creator", "listing_page_size", "other_workspace_key",
     }  # fmt: skip
-    assert "--free-model" in result.stdout
-    assert "26 passed, 0 failed, 5 skipped; 6 test keys created and deleted." in result.stdout
-    assert stand.sandbox.calls.count("openrouter", path="*/completions") == 0
+    assert "call openrouter/free up to 2 times" in " ".join(result.stderr.split())
+    assert "27 passed, 0 failed, 4 skipped; 7 test keys created and deleted." in result.stdout
+    assert stand.sandbox.calls.count("openrouter", path="*/completions") == 2
+    assert {key["usage"] for key in throwaway_keys(stand)} == {0}
+
+
+def fail_during_last_check(stand: Stand, monkeypatch, **fault) -> None:
+    """Inject a fault once the check of `last_used_at` begins, and until the cleanup."""
+    create = ThrowawayKeys.create
+    clean_up = ThrowawayKeys.clean_up
+
+    def create_with_fault(keys, template, **options):
+        if template.name == "usage":
+            stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, count=None, **fault))
+        return create(keys, template, **options)
+
+    monkeypatch.setattr(ThrowawayKeys, "create", create_with_fault)
+    monkeypatch.setattr(
+        ThrowawayKeys, "clean_up", lambda keys: stand.sandbox.faults.clear() or clean_up(keys)
+    )
+
+
+def assert_last_used_at_skipped(stand: Stand, reason: str) -> None:
+    report = selftest(stand)
+    (check,) = (check for check in report["checks"] if check["id"] == "last_used_at")
+    assert (check["verdict"], check["error"]) == ("skipped", False)
+    assert reason in check["detail"]
+    assert remaining(stand) == []
+
+
+@pytest.mark.parametrize("switch", ["frozen", "ignores_free_calls", "missing"])
+def test_by_default_a_last_used_at_that_does_not_move_is_skipped(stand: Stand, switch) -> None:
+    setattr(stand.sandbox.account.deviations, f"last_used_at_{switch}", True)
+    assert_last_used_at_skipped(stand, "last_used_at was not set in 40 s of use")
+
+
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        ({"path": "*/completions", "status": 429}, "the model call failed"),
+        ({"path": "*/completions", "status": 404}, "the model call failed"),
+        ({"method": "POST", "path": KEYS, "status": 400}, "could not be created"),
+        ({"method": "GET", "path": KEY, "status": 429}, "429"),
+    ],
+)
+def test_by_default_an_error_in_the_check_of_last_used_at_changes_no_exit_code(
+    stand: Stand, monkeypatch, fault, reason
+) -> None:
+    fail_during_last_check(stand, monkeypatch, **fault)
+    assert_last_used_at_skipped(stand, reason)
+
+
+def test_by_default_the_check_of_last_used_at_ends_in_two_minutes_if_requests_are_slow(
+    stand: Stand, monkeypatch
+) -> None:
+    stand.sandbox.account.deviations.last_used_at_frozen = True
+    stand.write(timeout="1m", claim_timeout="5m")
+    send = OpenRouterClient.send
+    started = []
+
+    def send_slowly(client, method, path, credential, timeout, **options):
+        if str((options.get("body") or {}).get("name")).endswith("-usage"):
+            started.append(stand.times())
+        if started and method != "DELETE":
+            SystemClock().sleep(timeout - 1)
+        return send(client, method, path, credential, timeout, **options)
+
+    monkeypatch.setattr(OpenRouterClient, "send", send_slowly)
+    assert_last_used_at_skipped(stand, "too slow")
+    assert stand.times() - started[0] < timedelta(minutes=2)
+
+
+def test_the_free_router_as_an_option_gets_the_long_wait(stand: Stand) -> None:
+    stand.sandbox.account.deviations.last_used_at_lag_seconds = 100
+    result = stand.call("selftest", "--yes")
+    assert "--free-model waits longer" in " ".join(result.stdout.split())
+    stand.sandbox.calls.reset()
+    assert "last_used_at" in checks_with(selftest(stand, "--free-model", "openrouter/free"), "pass")
 
 
 @pytest.mark.parametrize(("configured", "gap"), [(6000, 1.0), (20, 3.0)])
@@ -377,7 +454,7 @@ def test_keys_that_cannot_be_deleted_are_named(stand: Stand, monkeypatch, kind, 
     after_call(monkeypatch, "delete_key", 1, lambda: stand.sandbox.faults.add(fault))
     leftovers = selftest(stand, code=3)["leftover_keys"]
     assert {key["hash"] for key in leftovers} == {key["hash"] for key in remaining(stand)}
-    assert len(leftovers) == 5
+    assert len(leftovers) == 6
 
 
 @pytest.mark.organization
