@@ -203,8 +203,11 @@ class Owner:
         return read_active_key(application.env_file) == application.loaded_key == served
 
     def _is_failing(self, target: Target) -> bool:
+        """Deleting an old key clears `failure`, but the advice to deliver stays."""
         rows = self._machine.status()[1]["targets"]
-        return any(row["failure"] for row in rows if row["name"] == target.name)
+        has_failure = any(row["failure"] for row in rows if row["name"] == target.name)
+        output = " ".join(self._machine.rotator("status", target.name).output.split())
+        return has_failure or "`rotator deliver" in output
 
     def _read_advice(self, target: Target, command: str) -> list[str]:
         """Return the arguments with which `status` advises the command that fits the situation."""
