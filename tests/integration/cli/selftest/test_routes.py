@@ -48,6 +48,7 @@ def call_every_method(stand: Stand, issuer: OpenRouterIssuer) -> None:
         "whoami": [(minted.secret,)],
         "whoami_management": [()],
         "may_change_keys": [()],
+        "load_management_key": [()],
         "credit": [()],
         "credit_totals": [()],
         "activity": [(), (new,)],
