@@ -39,12 +39,13 @@ from rotator.engine.observation.observe import build_ledger_only_snapshot, obser
 from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
 from rotator.engine.storage.usage_reports import (
     CURRENT_REPORT_NAME,
-    KEY_USAGE_NAME,
     PERIOD_LENGTHS,
+    add_stored_key_names,
     decode_usage,
     load_usage,
     read_stored_usage,
     spend_document_name,
+    write_usage,
 )
 from rotator.errors import AuditUnavailableError, ServiceError
 
@@ -176,21 +177,13 @@ def save_usage(
             ).with_renames(renames)
             if previous is not None:
                 # Before the usage is overwritten, so that a crash in between cannot lose a period.
-                _save_closed_periods(context, previous, current, observed)
+                _save_closed_periods(context, previous, current, observed, account)
             if previous is None or not _is_from_same_day(previous, current):
                 _publish_daily_report(
                     context, replace(current, allowances=_compute_allowances(observed, account))
                 )
-        if current and (
-            saved is None or saved.get_change_fingerprint() != current.get_change_fingerprint()
-        ):
-            write_chunked_document(
-                context,
-                spend_document_name(KEY_USAGE_NAME),
-                current.to_json(),
-                record.version,
-                "spending",
-            )
+        if current is not None:
+            write_usage(context, current, record, saved)
     except (ServiceError, AuditUnavailableError) as error:
         log.warning("failed to save spending, will retry: %s", error)
         return
@@ -198,7 +191,11 @@ def save_usage(
 
 
 def _save_closed_periods(
-    context: Context, previous: UsageSnapshot, current: UsageSnapshot, observed: Sequence[Snapshot]
+    context: Context,
+    previous: UsageSnapshot,
+    current: UsageSnapshot,
+    observed: Sequence[Snapshot],
+    account: AccountListing,
 ) -> None:
     """Store the reports of the week and the month of `previous`, if they ended by `current`.
 
@@ -209,7 +206,11 @@ def _save_closed_periods(
         if previous.observed_at < get_limit_period_start(length, current.observed_at):
             ledgers = {snapshot.target.name: snapshot.ledger for snapshot in observed}
             period = compute_last_period(
-                length, previous, current.with_unobserved_keys(ledgers), ledgers.values()
+                length,
+                add_stored_key_names(context.ledgers, previous),
+                current.with_unobserved_keys(ledgers),
+                ledgers.values(),
+                account.keys,
             )
             inside_period = period.ended_at - RESET_LAG
             # If rotator did not run for a whole period, the figures span several periods.

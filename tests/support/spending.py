@@ -1,7 +1,9 @@
-"""The spending period that the documentation's samples show."""
+"""The spending period that the documentation's samples show, and the rows of `spend --by key`."""
 
 from __future__ import annotations
 
+import csv
+import io
 from datetime import UTC, datetime
 
 from rotator.core.spending.usage import PeriodUsage, SpendAmount
@@ -15,3 +17,15 @@ NOVEMBER = PeriodUsage(
         "customers/bolt": SpendAmount(4.0),
     },
 )
+
+
+def read_key_rows(stand, *words):
+    """Return the rows of `spend --by key --csv`."""
+    result = stand.call("spend", "--by", "key", "--csv", *words)
+    assert result.exit_code == 0, result.output
+    return list(csv.DictReader(io.StringIO(result.stdout)))
+
+
+def read_key_amounts(stand, *words):
+    """Return the name, the kind and the credits of each of those rows."""
+    return [(row["name"], row["kind"], float(row["spent"])) for row in read_key_rows(stand, *words)]

@@ -32,8 +32,6 @@ from rotator.core.formatting import (
 )
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import TargetState
-from rotator.core.spending.unmanaged import UnmanagedKey
-from rotator.core.spending.usage import SpendAmount
 from rotator.services.account.spend import (
     Grouping,
     NoSpendReportError,
@@ -46,6 +44,9 @@ from rotator.services.account.spend import (
 _MAX_MISSING_WARNINGS = 3
 _MAX_KEYS_ON_TERMINAL = 40
 _LISTED_ONLY = "This covers only listed keys. For the whole account, run `rotator spend --by day`."
+_ONE_SUM = (
+    "The report has only the sum of the other keys, because a version before 0.10.0 stored it."
+)
 _MONTH_PATTERN = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
 
 
@@ -53,9 +54,9 @@ _MONTH_PATTERN = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
 @click.argument("names", nargs=-1, metavar="[NAME...]")
 @click.option(
     "--by",
-    type=click.Choice(["target", "customer", "group", "day", "model"]),
+    type=click.Choice(["target", "customer", "group", "key", "day", "model"]),
     default="target",
-    help="Show one row for each target, customer, group, day or model.  [default: target]",
+    help="Show one row for each target, customer, group, key, day or model.  [default: target]",
 )
 @over_option
 @click.option("--last-week", is_flag=True, help="Report last week, Monday to Sunday.")
@@ -82,8 +83,9 @@ def spend(
     that target or group of customers. For a single target with a spending limit, the last line shows
     how much of the limit is used.
 
-    With `openrouter.warn_unmanaged_keys`, this month's report also lists the keys that no target
-    manages, except with NAME, --by or --csv.
+    `--by key` has a row for each target, each customer and each other key that has spent something,
+    even if that key is deleted. With `openrouter.warn_unmanaged_keys`, the default report also
+    lists the keys that no target manages, except with NAME or --csv.
 
     A past week or month has a report only if the daemon or `rotator run --once` ran around the end
     of that period. The figures in such a report are final. Amounts are in US dollars, and days
@@ -117,7 +119,8 @@ def spend(
 
         if last_week or month or over is not None:
             raise click.UsageError(
-                f"--by {by} reports the last 30 completed days: omit --last-week, --month and --over"
+                f"--by {by} reports the last 30 completed days: omit --last-week, --month and --over. "
+                "For other dates, see https://openrouter.ai/activity"
             )
         return report_activity(session, names, by, as_csv=as_csv, as_json=as_json)
 
@@ -130,30 +133,22 @@ def spend(
         print_failure(str(error))
         return exit_codes.FAILURE
     if as_json:
-        print_json(_report_to_json(report))
+        print_json(_report_to_json(report, by))
     elif as_csv:
-        header = (
-            "period",
-            "name",
-            "spent",
-            "byok",
-            "today",
-            "this_week",
-            "limit",
-            "share",
-            "cents",
-        )
-        print_csv(header, ([report.period, *_csv_cells(row)] for row in report.rows))
+        _print_report_csv(report, by)
     elif over is not None and not report.rows and not report.unmanaged_keys:
         _print_nobody_over(report, by, over)
     else:
-        _print_unmanaged_keys(report.unmanaged_keys or [], show_all=over is not None)
-        _print_report(report, by, include_other_keys=not names)
+        _print_unmanaged_keys(report, show_all=over is not None)
+        _print_rows(report, by)
+        _print_summary(report, by, include_other_keys=not names)
         for row in report.rows:
             if row.allowance is not None and row.allowance.exemption:
                 echo(f"{row.name}: {row.allowance.exemption}")
     if not as_json:
-        _print_caveats(report, include_other_keys=as_csv and not names)
+        _print_caveats(report, include_other_keys=as_csv and not names and by != "key")
+    if by == "key" and not names and not report.is_itemized:
+        warn(_ONE_SUM)
     _warn_about_missing_targets(report.missing)
     states = (finding.state or TargetState.UNREACHABLE for finding in report.missing.values())
     return exit_codes.from_states(states)
@@ -181,7 +176,8 @@ def _print_caveats(report: SpendReport, *, include_other_keys: bool) -> None:
     if include_other_keys and report.other_keys.credits:
         amount = format_money(report.other_keys.credits)
         print_terminal_hint(f"Not in the table: other keys of the account spent {amount}.")
-    if undercounted := [row.name for row in report.rows if row.is_lower_bound]:
+    rows = (*report.rows, *(report.unmanaged_keys or ()))
+    if undercounted := [row.name for row in rows if row.is_lower_bound]:
         caveat = "may have spent more: a key was deleted before its final usage was recorded"
         print_terminal_hint(f"{format_names(undercounted)} {caveat}.")
 
@@ -197,13 +193,23 @@ def _amounts_to_json(row: SpendRow) -> dict[str, Any]:
     }
 
 
-def _csv_cells(row: SpendRow) -> tuple[object, ...]:
-    """Return a row's name and amounts, its limit, the share spent, and the credits in cents."""
-    limit, cents = row.allowance and row.allowance.limit, round(100 * row.spent.credits)
-    return *_amounts_to_json(row).values(), limit, row.limit_share, cents
+def _print_report_csv(report: SpendReport, by: Grouping) -> None:
+    """Print the rows. Only `--by key` has more columns, because invoices depend on the others."""
+    header = ["period", "name", "spent", "byok", "today", "this_week", "limit", "share", "cents"]
+    if by == "key":
+        header += ["kind", "hash", "at_least"]
+    lines = []
+    for row in report.rows:
+        cells = [report.period, *_amounts_to_json(row).values()]
+        cells += [row.allowance and row.allowance.limit, row.limit_share]
+        cells.append(round(100 * row.spent.credits))
+        if by == "key":
+            cells += [row.kind, row.key_hash, str(row.is_lower_bound).lower()]
+        lines.append(cells)
+    print_csv(header, lines)
 
 
-def _report_to_json(report: SpendReport) -> dict[str, Any]:
+def _report_to_json(report: SpendReport, by: Grouping) -> dict[str, Any]:
     """Return the document that ``spend --json`` prints.
 
     Fields of spend:
@@ -220,10 +226,13 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
         at_least: true if the amount is a lower bound, because a key was deleted outside rotator
             before its final usage was recorded
         counted_for: for a shared key, or the key of a removed target, the target to which the spending is attributed
+        kind, hash: null except with `--by key`. A row is a `target`, a `customer`, an `other_key`
+            with its `hash`, or `unattributed`. The rows of the last two kinds add up to `other_keys`
         other_keys: what the account's other listed keys spent
-        unmanaged_keys: each key that no target manages, with OpenRouter's figures for that key. Do
-            not add them to the other amounts, which include them. Null without
-            `openrouter.warn_unmanaged_keys`, with a name, by customer or group, and for a past period
+        itemized: false if a version before 0.10.0 stored the report, so that `other_keys` is one sum
+        unmanaged_keys: each key that no target manages. Do not add them to the other amounts, which
+            include them. Null without `openrouter.warn_unmanaged_keys`, with a name, with another
+            `--by` than `target`, and if `itemized` is false
         missing: targets that the total omits, because their ledgers cannot be read
     """
     return {
@@ -237,6 +246,8 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
                 "limit_enforced": not row.allowance.exemption if row.allowance else None,
                 "at_least": row.is_lower_bound,
                 "counted_for": row.key_owner,
+                "kind": row.kind if by == "key" else None,
+                "hash": row.key_hash,
             }
             for row in report.rows
         ],
@@ -244,6 +255,7 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
             "spent": round(report.other_keys.credits, 6),
             "byok": round(report.other_keys.byok, 6),
         },
+        "itemized": report.is_itemized,
         "unmanaged_keys": None
         if report.unmanaged_keys is None
         else [_unmanaged_key_to_json(row) for row in report.unmanaged_keys],
@@ -254,78 +266,89 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
     }
 
 
-def _unmanaged_key_to_json(row: UnmanagedKey) -> dict[str, Any]:
-    key = row.key
-    spent = SpendAmount(key.credits.monthly or 0.0, key.byok.monthly or 0.0)
+def _unmanaged_key_to_json(row: SpendRow) -> dict[str, Any]:
     return {
-        "hash": key.hash,
-        **_amounts_to_json(SpendRow(key.name, spent, key.credits.daily, key.credits.weekly)),
+        "hash": row.key_hash,
+        **_amounts_to_json(row),
         "allowance": row.allowance.to_json() if row.allowance else None,
-        "counted_for": row.former_target,
+        "at_least": row.is_lower_bound,
+        "counted_for": row.key_owner,
     }
 
 
-def _print_unmanaged_keys(rows: list[UnmanagedKey], *, show_all: bool) -> None:
+def _print_unmanaged_keys(report: SpendReport, *, show_all: bool) -> None:
     """Print a row for each key. On a terminal, a long list is shortened unless `show_all`."""
-    if not rows:
+    if not (rows := report.unmanaged_keys):
         return
     shown = rows if show_all or not is_terminal() else rows[:_MAX_KEYS_ON_TERMINAL]
-    has_byok = any(row.key.byok.monthly for row in shown)
-    header = ["UNMANAGED KEY", "NAME", "TODAY", "THIS MONTH"]
-    header += ["BYOK", "LIMIT", "OF LIMIT"] if has_byok else ["LIMIT", "OF LIMIT"]
+    titles = ["TODAY", "THIS MONTH", "BYOK", "LIMIT", "OF LIMIT"]
+    if report.end is not None:
+        titles = ["SPENT", "BYOK"]
+    if not any(row.spent.byok for row in shown):
+        titles.remove("BYOK")
     lines = []
     for row in shown:
-        key = row.key
-        amounts = [key.credits.daily, key.credits.monthly]
-        if has_byok:
-            amounts.append(key.byok.monthly)
-        name = f"{key.name} (counted for {row.former_target})" if row.former_target else key.name
-        limit = "none" if key.limit is None else format_limit(key.limit, key.limit_reset)
-        share = "-" if row.limit_share is None else f"{row.limit_share:.0%}"
-        lines.append([short_hash(key.hash), name, *map(format_money, amounts), limit, share])
+        name = f"{row.name} (counted for {row.key_owner})" if row.key_owner else row.name
+        lines.append([short_hash(row.key_hash or ""), name, *_format_cells(row, titles)])
+    header = ["UNMANAGED KEY", "NAME", *titles]
     print_table(header, lines, right_aligned=range(2, len(header)))
     if len(shown) < len(rows):
-        echo(f"... and {len(rows) - len(shown)} more, see `rotator keys --all`")
+        advice = "see `rotator keys --all`" if report.end is None else "add `--by key` to see all"
+        echo(f"... and {len(rows) - len(shown)} more, {advice}")
     echo()
 
 
-def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool) -> None:
-    """Print the spending table, the total, and notes on other keys, shared keys and the limit."""
-    rows = report.rows
-    has_byok = any(row.spent.byok for row in rows)
-    header = [by.upper()]
-    header += ["SPENT"] if report.end is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]
-    if has_byok:
-        header.append("BYOK")
-    has_limits = any(row.limit_share is not None for row in rows)
-    if has_limits:
-        header.append("OF LIMIT")
-    lines = []
-    for row in rows:
-        cells = [format_money(row.today), format_money(row.this_week)] if report.end is None else []
-        cells.append(format_money(row.spent.credits))
-        if has_byok:
-            cells.append(format_money(row.spent.byok))
-        if has_limits:
-            cells.append("-" if row.limit_share is None else f"{row.limit_share:.0%}")
-        lines.append([row.name, *cells])
-    if lines:
-        print_table(header, lines, flexible_column=0, right_aligned=range(1, len(header)))
-        echo()
+def _print_rows(report: SpendReport, by: Grouping) -> None:
+    if not (rows := report.rows):
+        return
+    titles = ["SPENT"] if report.end is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]
+    if any(row.spent.byok for row in rows):
+        titles.append("BYOK")
+    if any(row.limit_share is not None for row in rows):
+        titles.append("OF LIMIT")
+    labels = ["NAME", "KIND"] if by == "key" else [by.upper()]
+    header = [*labels, *titles]
+    lines = [[row.name, *_format_cells(row, header[1:])] for row in rows]
+    print_table(header, lines, flexible_column=0, right_aligned=range(len(labels), len(header)))
+    echo()
+
+
+def _format_cells(row: SpendRow, titles: list[str]) -> list[str]:
+    """Return a row's cells in the columns with these titles."""
+    cells = {
+        "KIND": f"key {short_hash(row.key_hash)}" if row.key_hash else row.kind,
+        "TODAY": format_money(row.today),
+        "THIS WEEK": format_money(row.this_week),
+        "THIS MONTH": format_money(row.spent.credits),
+        "SPENT": format_money(row.spent.credits),
+        "BYOK": format_money(row.spent.byok),
+        "LIMIT": format_limit(row.allowance.limit, row.limit_reset) if row.allowance else "none",
+        "OF LIMIT": "-" if row.limit_share is None else f"{row.limit_share:.0%}",
+    }
+    return [cells[title] for title in titles]
+
+
+def _format_total(amount: float, rows: list[SpendRow], report: SpendReport) -> str:
     at_least = "at least " if any(row.is_lower_bound for row in rows) else ""
-    total = at_least + format_money(sum(row.spent.credits for row in rows))
-    so_far = " so far" if report.end is None else ""
-    other_total = format_money(report.other_keys.credits)
+    return f"{at_least}{format_money(amount)}{' so far' if report.end is None else ''}"
+
+
+def _print_summary(report: SpendReport, by: Grouping, *, include_other_keys: bool) -> None:
+    """Print the total, and notes on other keys, shared keys and the limit."""
+    rows = report.rows
     if report.unmanaged_keys and not rows:
-        echo(f"{report.period}: all unmanaged keys spent {other_total} so far.")
+        total = _format_total(report.other_keys.credits, report.unmanaged_keys, report)
+        echo(f"{report.period}: the keys without a target spent {total}.")
         echo(_LISTED_ONLY)
         return
-    echo(f"{report.period}: {pluralize(len(rows), by)} spent {total}{so_far}.")
+    total = _format_total(sum(row.spent.credits for row in rows), rows, report)
+    subject = "these keys" if by == "key" else pluralize(len(rows), by)
+    echo(f"{report.period}: {subject} spent {total}.")
     if include_other_keys and report.other_keys.credits:
-        # `rotator keys` has only this month's figures.
-        needs_hint = report.end is None and not report.unmanaged_keys
-        hint = " `rotator keys` lists them." if needs_hint else ""
-        echo(f"Other keys of the account spent {other_total}.{hint}")
+        if by != "key":
+            hint = "Add `--by key` to list them." if report.is_itemized else _ONE_SUM
+            amount = format_money(report.other_keys.credits)
+            echo(f"Other keys of the account spent {amount}. {hint}")
         echo(_LISTED_ONLY)
     names_by_key_owner: dict[str, list[str]] = {}
     for row in sorted(rows, key=lambda row: row.name):

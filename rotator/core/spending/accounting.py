@@ -32,6 +32,7 @@ from rotator.core.spending.usage import (
     UNMANAGED_KEYS_TARGET,
     ZERO_SPEND,
     KeyUsage,
+    OtherKeySpend,
     PeriodLength,
     PeriodUsage,
     SpendAmount,
@@ -91,7 +92,16 @@ def advance_usage(
         # A total from the daily report may include keys that this listing lacks. If the result had
         # readings of keys, a later listing would add those keys to the total a second time.
         key_usage = {}
-    return UsageSnapshot(at, retained, keys=key_usage, attributed_to=attributed_to)
+    usage = UsageSnapshot(at, retained, keys=key_usage, attributed_to=attributed_to)
+    return _with_names(usage, base, keys)
+
+
+def _with_names(
+    usage: UsageSnapshot, before: UsageSnapshot, keys: Mapping[str, IssuedKey]
+) -> UsageSnapshot:
+    """Return the usage with the listed keys' names, and with the last names of deleted keys."""
+    listed = {key_hash: key.name for key_hash, key in keys.items()}
+    return usage.with_key_names({**before.key_names, **listed})
 
 
 def _attribute_readings(
@@ -259,9 +269,10 @@ def compute_last_period(
     length: PeriodLength,
     before: UsageSnapshot,
     after: UsageSnapshot,
-    ledgers: Iterable[Ledger] = (),
+    ledgers: Iterable[Ledger],
+    keys: Mapping[str, IssuedKey],
 ) -> PeriodUsage:
-    """Return each target's spending in the most recently completed week or month.
+    """Return what each target and other key spent in the most recently completed week or month.
 
     If `before` is from an even earlier period, the result covers everything since the start of that
     period. If `before` has no readings of keys, targets that it lacks are omitted.
@@ -271,6 +282,7 @@ def compute_last_period(
         before: a snapshot from before the end of the period.
         after: a snapshot from after the end of the period.
         ledgers: the ledgers, which say on which side of the period's end a key was adopted.
+        keys: the listing from which `after` was computed, by hash.
     """
     ended_at = get_limit_period_start(length, after.observed_at)
     observed_before = min(before.observed_at, ended_at - timedelta.resolution)
@@ -280,15 +292,13 @@ def compute_last_period(
         dict.fromkeys(unmanaged_keys & after.keys.keys(), UNMANAGED_KEYS_TARGET)
     )
     before = before.with_adoptions({prefix: key.target for prefix, key in after.keys.items()})
+    before = replace(before, observed_at=observed_before)
     amounts: dict[str, SpendAmount] = {}
     for name in after.targets:
         if name not in before.targets and not before.keys:
             continue  # without a baseline, older spending cannot be told from this period's
-        earlier = replace(before, observed_at=observed_before).get_target_spending(name)
-        later = after.get_target_spending(name)
-        amount = SpendAmount(
-            _compute_closed_period_spend(length, earlier.credits, later.credits),
-            _compute_closed_period_spend(length, earlier.byok, later.byok),
+        amount = _compute_closed_period_amount(
+            length, before.get_target_spending(name), after.get_target_spending(name)
         )
         if amount != SpendAmount():
             amounts[name] = amount
@@ -300,7 +310,25 @@ def compute_last_period(
         dict.fromkeys(sorted(undercounted), SpendAmount()) | amounts,
         unmanaged,
         undercounted,
+        dict(_iter_other_key_spends(length, before, after, keys)) if before.keys else {},
     )
+
+
+def _iter_other_key_spends(
+    length: PeriodLength, before: UsageSnapshot, after: UsageSnapshot, keys: Mapping[str, IssuedKey]
+) -> Iterator[tuple[str, OtherKeySpend]]:
+    """Yield the hash and the spending of each other key whose name and amount are known."""
+    started_at = get_limit_period_start(length, before.observed_at)
+    for key_hash, name, key in _with_names(after, before, keys).iter_other_keys():
+        if (previous := before.get_key_usage(key_hash)) is not None:
+            earlier = previous.spent.without_past_periods(before.observed_at)
+        elif key_hash in keys and (keys[key_hash].created_at or started_at) >= started_at:
+            earlier = SpendingReading(before.observed_at, ZERO_SPEND, ZERO_SPEND)
+        else:
+            continue  # without a baseline, older spending cannot be told from this period's
+        later = key.spent.without_past_periods(after.observed_at)
+        if (amount := _compute_closed_period_amount(length, earlier, later)) != SpendAmount():
+            yield key_hash, OtherKeySpend(name, amount, after.is_undercounted(key, started_at))
 
 
 def _find_unmanaged_in_period(
@@ -319,6 +347,15 @@ def _find_unmanaged_in_period(
             if is_undated or max(ledger.first_seen, stored_at) >= ended_at:
                 prefixes.add(key.hash[:HASH_PREFIX_CHARS])
     return prefixes
+
+
+def _compute_closed_period_amount(
+    length: PeriodLength, before: SpendingReading, after: SpendingReading
+) -> SpendAmount:
+    return SpendAmount(
+        _compute_closed_period_spend(length, before.credits, after.credits),
+        _compute_closed_period_spend(length, before.byok, after.byok),
+    )
 
 
 def _compute_closed_period_spend(

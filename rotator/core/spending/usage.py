@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Literal
@@ -15,6 +15,7 @@ from rotator.core.keys.model import RESET_LAG, SpendCounters, get_limit_period_s
 from rotator.core.ledger.model import Ledger, SpendingReading
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.spending.usage_codec import pack_reading, round_reading, unpack_reading
+from rotator.redaction import mask_keys
 
 PeriodLength = Literal["weekly", "monthly"]
 ZERO_SPEND = SpendCounters(0.0, 0.0, 0.0, 0.0)
@@ -54,6 +55,15 @@ class SpendAmount:
 
 
 @dataclass(frozen=True, slots=True)
+class OtherKeySpend:
+    """What a key that belongs to no target spent in a completed week or month."""
+
+    name: str
+    spent: SpendAmount
+    is_lower_bound: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class PeriodUsage:
     """The spending in a completed week or month.
 
@@ -64,6 +74,8 @@ class PeriodUsage:
         unmanaged_keys: the spending of keys that belong to no target.
         undercounted_targets: targets whose figure is a lower bound, because one of their keys was
             deleted before its final spending was read.
+        keys: by hash, the keys that `unmanaged_keys` is known to include, or None in a report from
+            before 0.10.0. They are not in `targets`, which 0.9.0 prints as invoice lines.
     """
 
     started_at: datetime
@@ -71,6 +83,7 @@ class PeriodUsage:
     targets: Mapping[str, SpendAmount]
     unmanaged_keys: SpendAmount = SpendAmount()
     undercounted_targets: frozenset[str] = frozenset()
+    keys: Mapping[str, OtherKeySpend] | None = None
 
     def to_json(self) -> dict[str, Any]:
         document: dict[str, Any] = {
@@ -84,6 +97,11 @@ class PeriodUsage:
             document["others"] = [self.unmanaged_keys.credits, self.unmanaged_keys.byok]
         if self.undercounted_targets:
             document["at_least"] = sorted(self.undercounted_targets)
+        if self.keys is not None:
+            document["keys"] = {
+                key_hash: [key.name, int(key.is_lower_bound), key.spent.credits, key.spent.byok]
+                for key_hash, key in self.keys.items()
+            }
         return document
 
     @classmethod
@@ -95,9 +113,16 @@ class PeriodUsage:
         }
         started_at, ended_at = (parse_timestamp(document[name]) for name in ("from", "to"))
         unmanaged = SpendAmount(*map(float, document.get("others", ())[:2]))
-        return cls(
-            started_at, ended_at, targets, unmanaged, frozenset(document.get("at_least", ()))
-        )
+        undercounted = frozenset(document.get("at_least", ()))
+        keys = None
+        if "keys" in document:
+            keys = {
+                key_hash: OtherKeySpend(
+                    str(name), SpendAmount(*map(float, amounts[:2])), bool(is_lower_bound)
+                )
+                for key_hash, (name, is_lower_bound, *amounts) in document["keys"].items()
+            }
+        return cls(started_at, ended_at, targets, unmanaged, undercounted, keys)
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +189,8 @@ class UsageSnapshot:
         keys: the last reading of each key of the account, by hash prefix.
         attributed_to: for each target that shares its served key, the other target to which that
             key's spending is attributed.
+        key_names: by hash, the names of keys that belong to no target and have spent something.
+            They are not in the JSON form, because 0.9.0 would take them for damage.
     """
 
     observed_at: datetime
@@ -171,6 +198,7 @@ class UsageSnapshot:
     allowances: Mapping[str, Allowance] = field(default_factory=dict)
     keys: Mapping[str, KeyUsage] = field(default_factory=dict)
     attributed_to: Mapping[str, str] = field(default_factory=dict)
+    key_names: Mapping[str, str] = field(default_factory=dict)
 
     def get_target_spending(self, target: str) -> SpendingReading:
         """Return a target's spending as of `observed_at`, or zero for an unknown target."""
@@ -190,16 +218,29 @@ class UsageSnapshot:
         return frozenset({owner, *sharing}) - {target}
 
     def find_undercounted_targets(self, since: datetime) -> frozenset[str]:
-        """Return the targets that may have spent more than is recorded since the given time.
-
-        These are the targets with a key that could still spend at its last reading, and has
-        disappeared since.
-        """
+        """Return the targets that may have spent more than is recorded since the given time."""
         return frozenset(
-            key.target
-            for key in self.keys.values()
-            if not key.is_final and since <= key.spent.seen_at != self.observed_at
+            key.target for key in self.keys.values() if self.is_undercounted(key, since)
         )
+
+    def is_undercounted(self, key: KeyUsage, since: datetime) -> bool:
+        """Return whether a key disappeared after the given time, while it could still spend."""
+        return not key.is_final and since <= key.spent.seen_at != self.observed_at
+
+    def with_key_names(self, fallback: Mapping[str, str]) -> UsageSnapshot:
+        """Return a copy with the missing names from `fallback`, and without unneeded names."""
+        names = {
+            key_hash: mask_keys(name)  # A key may have been pasted as a name.
+            for key_hash, name in {**fallback, **self.key_names}.items()
+            if (key := self.get_key_usage(key_hash)) is not None
+            if key.target == UNMANAGED_KEYS_TARGET and _get_total_spent(key)
+        }
+        return replace(self, key_names=names)
+
+    def iter_other_keys(self) -> Iterator[tuple[str, str, KeyUsage]]:
+        """Yield the hash, the name and the last reading of each key in `key_names`."""
+        for key_hash, name in self.key_names.items():
+            yield key_hash, name, self.keys[key_hash[:HASH_PREFIX_CHARS]]
 
     def with_unobserved_keys(self, ledgers: Mapping[str, Ledger]) -> UsageSnapshot:
         """Return a copy with zero readings for keys that ledgers know but no listing showed.

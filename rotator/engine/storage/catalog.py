@@ -34,6 +34,7 @@ STORED_DOCUMENTS = (
     "spend/health",
     "spend/incidents",
     "spend/key-ages-$month",
+    "spend/key-names",
     "spend/keys",
     "spend/last-run",
     "spend/max-age-$digest",

@@ -1,13 +1,20 @@
-"""Names and reads the stored spending documents: key usage, the daily report and closed periods."""
+"""The stored spending documents: key usage and names, the daily report and closed periods."""
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from rotator.core.spending.usage import PeriodLength, PeriodUsage, UsageSnapshot, format_period_name
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.spending.usage import (
+    UNMANAGED_KEYS_TARGET,
+    PeriodLength,
+    PeriodUsage,
+    UsageSnapshot,
+    format_period_name,
+)
 from rotator.engine.context import Context, log
-from rotator.engine.storage.chunking import read_chunked_document
-from rotator.errors import STORE, RejectedError
+from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
+from rotator.errors import STORE, RejectedError, ServiceError
 from rotator.ports import LedgerRecord, LedgerStore
 
 CURRENT_REPORT_NAME = "so-far"
@@ -15,6 +22,9 @@ CURRENT_REPORT_NAME = "so-far"
 
 KEY_USAGE_NAME = "keys"
 """The usage of each key, from which all reports are computed."""
+
+_KEY_NAMES_DOCUMENT = "spend/key-names"
+"""`UsageSnapshot.key_names`, so that a report can name a key after the key is deleted."""
 
 PERIOD_LENGTHS: tuple[PeriodLength, ...] = ("weekly", "monthly")
 
@@ -60,6 +70,68 @@ def read_stored_usage(ledgers: LedgerStore) -> tuple[LedgerRecord, UsageSnapshot
     return record, usage or decode_usage(
         read_chunked_document(ledgers, spend_document_name(CURRENT_REPORT_NAME))
     )
+
+
+def write_usage(
+    context: Context, usage: UsageSnapshot, record: LedgerRecord, saved: UsageSnapshot | None
+) -> None:
+    """Store the usage and the names of its keys, unless `read_stored_usage` returned the same.
+
+    Raises:
+        ServiceError, AuditUnavailableError: the write failed, or its outcome is unknown.
+    """
+    starts = (get_limit_period_start(length, usage.observed_at) for length in PERIOD_LENGTHS)
+    is_changed = (
+        saved is None
+        # Even without spending, because a period gets a report only from usage of that period.
+        or saved.observed_at < max(starts)
+        or saved.get_change_fingerprint() != usage.get_change_fingerprint()
+    )
+    # This flag spares an idle run the read of the names. A write by 0.9.0 drops it.
+    if not is_changed and (record.document or {}).get("named"):
+        return
+    is_named = bool(usage.key_names) and _write_key_names(context, usage)
+    if is_changed or is_named:
+        document = usage.to_json() | ({"named": True} if is_named else {})
+        name = spend_document_name(KEY_USAGE_NAME)
+        write_chunked_document(context, name, document, record.version, "spending")
+
+
+def _write_key_names(context: Context, usage: UsageSnapshot) -> bool:
+    """Update the stored names, and return whether that succeeded. A failure loses no amount."""
+    try:
+        record = read_chunked_document(context.ledgers, _KEY_NAMES_DOCUMENT)
+        stored = _decode_key_names(record)
+        names = usage.with_key_names(stored).key_names
+        return names == stored or write_chunked_document(
+            context, _KEY_NAMES_DOCUMENT, {"keys": names}, record.version, "spending"
+        )
+    except ServiceError as error:
+        log.warning("failed to save the names of keys, will retry: %s", error)
+        return False
+
+
+def add_stored_key_names(ledgers: LedgerStore, usage: UsageSnapshot) -> UsageSnapshot:
+    """Return the usage with the stored names of the keys whose names it lacks.
+
+    Raises:
+        ServiceError: the read failed for a reason other than a rejection.
+    """
+    if UNMANAGED_KEYS_TARGET not in usage.targets:
+        return usage
+    try:
+        record = read_chunked_document(ledgers, _KEY_NAMES_DOCUMENT)
+    except RejectedError as error:
+        # A missing permission must not keep a period from getting its report.
+        log.warning("failed to read the names of deleted keys: %s", error)
+        return usage
+    return usage.with_key_names(_decode_key_names(record))
+
+
+def _decode_key_names(record: LedgerRecord) -> dict[str, str]:
+    """Return the names by hash. A damaged document has none, and is rewritten."""
+    names = (record.document or {}).get("keys")
+    return {key: str(name) for key, name in names.items()} if isinstance(names, dict) else {}
 
 
 def decode_usage(record: LedgerRecord) -> UsageSnapshot | None:

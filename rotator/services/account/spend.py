@@ -1,8 +1,8 @@
-"""Adds up the spending of targets, customers or groups in a week or month, across their keys."""
+"""Adds up the spending of targets, customers, groups and other keys in a week or month."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
@@ -10,21 +10,25 @@ from typing import Literal
 
 from rotator.config import Config
 from rotator.core.customers.group import first_related_groups
+from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.model.actions import Finding
 from rotator.core.spending.unmanaged import UnmanagedKey, find_unmanaged_keys
 from rotator.core.spending.usage import (
+    REPORT_DECIMALS,
     UNMANAGED_KEYS_TARGET,
     Allowance,
     SpendAmount,
+    UsageSnapshot,
     format_period_name,
 )
-from rotator.core.target import parse_customer_ref
+from rotator.core.target import LimitReset, parse_customer_ref
 from rotator.engine.observation.former_names import find_current_names
-from rotator.engine.storage.usage_reports import read_period_usage
+from rotator.engine.storage.usage_reports import add_stored_key_names, read_period_usage
 from rotator.engine.usage import collect_current_usage
 from rotator.errors import ServiceError
+from rotator.redaction import mask_keys
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
 from rotator.services.common.connection import Caller, open_runtime
@@ -32,7 +36,10 @@ from rotator.services.common.selection import config_entry_name, validate_spende
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
-Grouping = Literal["target", "customer", "group"]
+Grouping = Literal["target", "customer", "group", "key"]
+
+_UNATTRIBUTED = "(unattributed)"
+"""The name of the row for the other keys' spending that no key's row has. No target can have it."""
 
 
 class NoSpendReportError(Exception):
@@ -65,10 +72,11 @@ class SpendRequest:
 
 @dataclass(frozen=True, slots=True)
 class SpendRow:
-    """The spending of one target, customer or group.
+    """The spending of one target, customer, group or other key.
 
     Attributes:
-        name: the target's or group's name. A customer is named after the primary group's target.
+        name: the name of the target, group or key. A customer is named after the primary group's
+            target.
         spent: the spending in the whole period.
         today: the spending today, or None if the period is over.
         this_week: the spending since Monday, which may be in the previous month.
@@ -77,6 +85,8 @@ class SpendRow:
         is_lower_bound: whether the true amount may be higher, because a key was deleted before its
             final usage was read.
         key_owner: if the target shares its key, the target to which the spending is attributed.
+        key_hash: the key's hash, if the row stands for one key.
+        limit_reset: the period of that key's own limit.
     """
 
     name: str
@@ -86,6 +96,17 @@ class SpendRow:
     allowance: Allowance | None = None
     is_lower_bound: bool = False
     key_owner: str | None = None
+    key_hash: str | None = None
+    limit_reset: LimitReset | None = None
+
+    @property
+    def kind(self) -> str:
+        """What the row stands for in a report by key."""
+        if self.key_hash is not None:
+            return "other_key"
+        if self.name == _UNATTRIBUTED:
+            return "unattributed"
+        return "target" if parse_customer_ref(self.name) is None else "customer"
 
     @property
     def limit_share(self) -> float | None:
@@ -123,6 +144,8 @@ class SpendReport:
         missing: by target name, why a target has no row.
         other_keys: the spending of the account's keys that belong to no target.
         unmanaged_keys: the keys that no target manages, or None if the report does not list them.
+        key_rows: the keys that `other_keys` is known to include. Only grouping by key needs them.
+        is_itemized: False if an earlier release stored only the sum of the other keys.
     """
 
     period: str
@@ -131,7 +154,9 @@ class SpendReport:
     rows: list[SpendRow] = field(default_factory=list)
     missing: Mapping[str, Finding] = field(default_factory=dict)
     other_keys: SpendAmount = field(default_factory=SpendAmount)
-    unmanaged_keys: list[UnmanagedKey] | None = None
+    unmanaged_keys: list[SpendRow] | None = None
+    key_rows: list[SpendRow] = field(default_factory=list)
+    is_itemized: bool = True
 
 
 def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendReport:
@@ -151,10 +176,12 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
         else request.month
     )
     by_customer = request.grouping == "customer"
-    primary_groups = first_related_groups(config.groups) if by_customer else {}
+    primary_groups = (
+        first_related_groups(config.groups) if request.grouping in ("customer", "key") else {}
+    )
 
     def row_name(target: str) -> str:
-        """Return the target's name or, when grouping by customer, that of its primary target."""
+        """Return the target's name or, by customer or key, that of its primary target."""
         if (customer := parse_customer_ref(target)) is None:
             return primary_groups.get(target, target)  # An operator may name a whole group.
         return str(replace(customer, group=primary_groups.get(customer.group, customer.group)))
@@ -177,7 +204,26 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
     if unreported := requested - reported - {config_entry_name(name) for name in reported}:
         validate_spender_names(config, unreported - {group.name for group in config.groups})
         caller.warn(f"spent nothing, or does not exist: {', '.join(sorted(unreported))}")
-    return replace(report, rows=_arrange_rows(rows, request))
+    if request.grouping == "key" and not request.names:
+        rows += [*report.key_rows, *_list_unattributed_rest(report.other_keys, report.key_rows)]
+    is_whole_account = not request.names and request.grouping == "target"
+    unmanaged = None
+    if is_whole_account and config.openrouter.warn_unmanaged_keys and report.is_itemized:
+        unmanaged = _arrange_rows(report.unmanaged_keys or [], request)
+    return replace(report, rows=_arrange_rows(rows, request), unmanaged_keys=unmanaged)
+
+
+def _list_unattributed_rest(total: SpendAmount, key_rows: list[SpendRow]) -> list[SpendRow]:
+    """Return a row for the part of the other keys' total that no key's row has, if there is any."""
+    rest = SpendAmount(
+        total.credits - sum(row.spent.credits for row in key_rows),
+        total.byok - sum(row.spent.byok for row in key_rows),
+    )
+    # The total and each row are rounded separately.
+    max_rounding_error = (len(key_rows) + 1) * 0.5 / 10**REPORT_DECIMALS
+    if max(abs(rest.credits), abs(rest.byok)) <= max_rounding_error:
+        return []
+    return [SpendRow(_UNATTRIBUTED, rest)]
 
 
 def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]:
@@ -234,19 +280,49 @@ def _compute_current_month(
         for name, spending in usage.targets.items()
         if name != UNMANAGED_KEYS_TARGET
     ]
-    unmanaged = _monthly_amount(usage.get_target_spending(UNMANAGED_KEYS_TARGET))
+    total = _monthly_amount(usage.get_target_spending(UNMANAGED_KEYS_TARGET))
+    names = [target.name for target in targets]
+    listed = find_unmanaged_keys(keys.values(), usage, names, context.identity.installation)
+    unmanaged = [_build_unmanaged_row(key) for key in listed]
     report = SpendReport(
-        format_period_name("monthly", now), month_start, None, rows, missing, unmanaged
+        format_period_name("monthly", now), month_start, None, rows, missing, total, unmanaged
     )
-    is_whole_account = not request.names and request.grouping == "target"
-    if not (is_whole_account and runtime.config.openrouter.warn_unmanaged_keys):
+    if request.grouping != "key":
         return report
-    key_rows = find_unmanaged_keys(
-        keys.values(), usage, [target.name for target in targets], context.identity.installation
+    usage = add_stored_key_names(runtime.ledgers, usage)
+    return replace(report, key_rows=list(_iter_other_keys(usage, unmanaged)))
+
+
+def _build_unmanaged_row(unmanaged: UnmanagedKey) -> SpendRow:
+    key = unmanaged.key
+    return SpendRow(
+        mask_keys(key.name),
+        SpendAmount(key.credits.monthly or 0.0, key.byok.monthly or 0.0),
+        key.credits.daily,
+        key.credits.weekly,
+        unmanaged.allowance,
+        key_owner=unmanaged.former_target,
+        key_hash=key.hash,
+        limit_reset=key.limit_reset,
     )
-    return replace(
-        report, unmanaged_keys=[row for row in key_rows if request.includes_share(row.limit_share)]
-    )
+
+
+def _iter_other_keys(usage: UsageSnapshot, unmanaged: list[SpendRow]) -> Iterator[SpendRow]:
+    """Yield a row for each other key with spending this week or month, even if it is deleted."""
+    month_start = get_limit_period_start("monthly", usage.observed_at)
+    allowances = {row.key_hash: row.allowance for row in unmanaged}
+    for key_hash, name, key in usage.iter_other_keys():
+        spending = key.spent.without_past_periods(usage.observed_at)
+        if _monthly_amount(spending) != SpendAmount() or spending.credits.weekly:
+            yield SpendRow(
+                name,
+                _monthly_amount(spending),
+                spending.credits.daily,
+                spending.credits.weekly,
+                allowances.get(key_hash),
+                usage.is_undercounted(key, month_start),
+                key_hash=key_hash,
+            )
 
 
 def _monthly_amount(spending: SpendingReading) -> SpendAmount:
@@ -287,8 +363,20 @@ def _read_closed_period(
         for target, amount in usage.targets.items()
         if is_requested(target) or target in former_names
     ]
+    key_rows = [
+        SpendRow(key.name, key.spent, is_lower_bound=key.is_lower_bound, key_hash=key_hash)
+        for key_hash, key in (usage.keys or {}).items()
+    ]
     return SpendReport(
-        period, usage.started_at, usage.ended_at, rows, other_keys=usage.unmanaged_keys
+        period,
+        usage.started_at,
+        usage.ended_at,
+        rows,
+        other_keys=usage.unmanaged_keys,
+        # An other key with a marker belongs to another installation.
+        unmanaged_keys=[row for row in key_rows if parse_marker(row.name) is None],
+        key_rows=key_rows,
+        is_itemized=usage.keys is not None or usage.unmanaged_keys == SpendAmount(),
     )
 
 

@@ -55,7 +55,7 @@ def test_a_closed_month_keeps_six_decimals() -> None:
     key = issued(A, credits=SpendCounters(1.234569, 0.0, 0.0, 0.0))
     next_month = (NOW + timedelta(days=31)).replace(day=1)
     after = advance_usage(before, next_month, {A: key}, {}, {})
-    assert compute_last_period("monthly", before, after).targets["app"].credits == 1.234569
+    assert compute_last_period("monthly", before, after, (), {}).targets["app"].credits == 1.234569
 
 
 @pytest.mark.parametrize("spent", [10.00006, 10.00004])

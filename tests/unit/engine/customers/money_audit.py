@@ -6,6 +6,7 @@ from collections import Counter
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import partial
 from math import inf
 from unittest.mock import Mock, patch
 
@@ -27,6 +28,7 @@ from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.engine.usage import collect_current_usage
 from rotator.sandbox.openrouter import key_hash
 from rotator.secret import Secret
+from rotator.services.account import spend as spend_service
 from rotator.services.remove import workflow
 from rotator.services.remove.keys import decide_keys
 from rotator.services.remove.plan import TargetRemoval
@@ -66,6 +68,11 @@ class Owner:
     def limit(self):
         return self.customer.credit if self.customer else LIMIT
 
+    @property
+    def row(self):
+        """What identifies its row in `spend --by key`: the target's name, or else the key's hash."""
+        return self.name or self.keys[0]
+
 
 class AuditedShop(PaymentShop):
     """Each step has a run, an audit, spending and a change. It lasts days, so that a seed is cheap."""
@@ -82,6 +89,8 @@ class AuditedShop(PaymentShop):
         self.login = f"Bearer {self.year.management_key}"
         self.charges = []
         self.closed = {}
+        self.closed_rows = {}
+        self.deleted_other_keys = set()
         self.year.harness.clock.advance(self.rng.randrange(365) * DAY)
         self.create()
 
@@ -118,7 +127,8 @@ class AuditedShop(PaymentShop):
     def create(self):
         """Create a key outside rotator, which is below, at or above the limit that it will get."""
         reset = self.rng.choice(["weekly", "monthly", None])
-        body = {"name": "own", "limit": self.rng.choice([LIMIT, 500, None]), "limit_reset": reset}
+        limit = self.rng.choice([LIMIT, 500, None])
+        body = {"name": f"own {len(self.owners) // 2}", "limit": limit, "limit_reset": reset}
         plaintext = self.account.create_key(self.login, body)["key"]
         owner = Owner(plaintext, reset, [key_hash(plaintext)])
         self.owners.append(owner)
@@ -244,12 +254,16 @@ class AuditedShop(PaymentShop):
             totals[owner.name] += self.charged(owner.keys, length)
         return totals
 
+    def sum_by_row(self, length):
+        return Counter({owner.row: self.charged(owner.keys, length) for owner in self.owners})
+
     def pass_days(self):
         gap = self.rng.randint(1, 4) * DAY
         for length in ("weekly", "monthly"):
             period = format_period_name(length, self.year.now)
             if period != format_period_name(length, self.year.now + gap):
                 self.closed[period] = self.sum_by_name(length)
+                self.closed_rows[period] = self.sum_by_row(length)
         self.year.harness.clock.advance(gap)
 
     def run(self):
@@ -271,6 +285,9 @@ class AuditedShop(PaymentShop):
                 self.audit_own_limit(owner)
             elif owner.is_managed and not owner.has_lost_key:
                 self.audit_limit(owner, budgets[owner.name])
+        self.pass_time()
+
+    def pass_time(self):
         self.spend()
         # Between two runs, a key may change hands before a period ends, or afterwards.
         for event in self.rng.sample([self.change_hands, self.pass_days], 2):
@@ -293,6 +310,36 @@ class AuditedShop(PaymentShop):
             amounts = {**report.targets, UNMANAGED_KEYS_TARGET: report.unmanaged_keys}
             reported = {name: amount.credits for name, amount in amounts.items()}
             self.compare(period, reported, report.undercounted_targets, truth)
+        self.audit_rows(None, self.sum_by_row("monthly"))
+        for period, truth in self.closed_rows.items():
+            self.audit_rows(period, truth)
+
+    def query_by_key(self, period):
+        context, targets = self.context, self.year.harness.targets
+        config = Mock(groups=[self.group], daemon=Mock(workers=1))
+        runtime = Mock(config=config, issuer=context.issuer, ledgers=context.ledgers)
+        runtime.load_targets = lambda _: (context, targets)
+        with (
+            patch.object(spend_service, "open_runtime", return_value=nullcontext(runtime)),
+            patch.object(spend_service, "current_time", context.clock.now),
+        ):
+            request = spend_service.SpendRequest(grouping="key", month=period)
+            return spend_service.query_spend(config, request, Mock())
+
+    def audit_rows(self, period, truth):
+        """Each dollar is in exactly one row of `spend --by key`, which is never the rest."""
+        report = self.query_by_key(period)
+        rows = {row.key_hash or row.name: row for row in report.rows}
+        assert len(rows) == len(report.rows), f"a row is repeated in {report.period}"
+        reported = {name: row.spent.credits for name, row in rows.items()}
+        at_least = {name for name, row in rows.items() if row.is_lower_bound and not row.key_hash}
+        self.compare(f"{report.period} by key", reported, at_least, truth)
+        key_rows = [row for row in report.rows if row.key_hash]
+        total = sum(row.spent.credits for row in key_rows)
+        assert total == pytest.approx(report.other_keys.credits, abs=1e-6), report.period
+        for row in key_rows:
+            assert row.name == self.account._keys[row.key_hash].name
+            assert not row.is_lower_bound or row.key_hash in self.deleted_other_keys
 
     def compare(self, period, reported, at_least, truth):
         assert at_least <= reported.keys(), f"no row says at least in {period}"
@@ -339,3 +386,36 @@ class AuditedShop(PaymentShop):
         assert shown == pytest.approx((spent, owner.limit)), (
             f"wrong share: {shown}, {spent} by {owner}"
         )
+
+
+class MonthEndShop(AuditedShop):
+    """Unmanaged keys come and go in every step, from shortly before a month's end."""
+
+    def __init__(self, seed):
+        super().__init__(seed)
+        month = get_limit_period_start("monthly", self.year.now + 45 * DAY)
+        self.year.harness.clock.advance((month.date() - self.year.now.date()) - 6 * DAY)
+
+    def pass_time(self):
+        unmanaged = [
+            owner
+            for owner in self.owners
+            if not owner.name and owner.keys[0] not in self.deleted_other_keys
+        ]
+        self.rng.shuffle(unmanaged)
+        events = [self.pass_days, self.create, self.create]
+        seen = len(self.charges)
+        self.spend()
+        for owner in unmanaged[: self.rng.randint(1, 2)]:
+            change = self.rng.choice([self.adopt, self.import_, self.delete, self.delete])
+            events.append(partial(change, owner))
+            if change == self.delete:  # No listing will show what the key has spent since the run.
+                self.charges[seen:] = [c for c in self.charges[seen:] if c[1] not in owner.keys]
+        for event in self.rng.sample(events, len(events)):
+            self.year.harness.clock.advance(timedelta(minutes=1))
+            print(self.year.now, event)
+            event()
+
+    def delete(self, owner):
+        self.account.delete_key(self.login, owner.keys[0])
+        self.deleted_other_keys.add(owner.keys[0])

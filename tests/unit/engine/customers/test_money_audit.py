@@ -5,7 +5,7 @@ import os
 import pytest
 
 from tests.support.tiers import FULL
-from tests.unit.engine.customers.money_audit import AuditedShop
+from tests.unit.engine.customers.money_audit import AuditedShop, MonthEndShop
 
 FIRST = int(os.environ.get("ROTATOR_SEED", "1"))
 
@@ -16,3 +16,11 @@ def test_reports_and_limits_agree_with_the_charges_while_keys_change_hands(seed)
     shop = AuditedShop(seed)
     for _ in range(40):
         shop.step()
+
+
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 200) if FULL else (1, 2))
+def test_each_dollar_is_in_one_row_if_keys_are_adopted_or_deleted_around_a_months_end(seed):
+    shop = MonthEndShop(seed)
+    for _ in range(16):
+        shop.step()
+    assert any("W" not in period for period in shop.closed_rows), "a month has ended"
