@@ -24,7 +24,6 @@ from rotator.core.spending.accounting import advance_usage, compute_last_period
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.core.spending.usage import (
     UNMANAGED_KEYS_TARGET,
-    Allowance,
     UsageSnapshot,
     format_period_name,
     is_near_daily_reset,
@@ -179,9 +178,7 @@ def save_usage(
                 # Before the usage is overwritten, so that a crash in between cannot lose a period.
                 _save_closed_periods(context, previous, current, observed, account)
             if previous is None or not _is_from_same_day(previous, current):
-                _publish_daily_report(
-                    context, replace(current, allowances=_compute_allowances(observed, account))
-                )
+                _publish_daily_report(context, _with_budgets(current, observed, account))
         if current is not None:
             write_usage(context, current, record, saved)
     except (ServiceError, AuditUnavailableError) as error:
@@ -242,15 +239,16 @@ def _publish_daily_report(context: Context, current: UsageSnapshot) -> None:
     write_chunked_document(context, name, document, record.version, "spending")
 
 
-def _compute_allowances(
-    snapshots: Iterable[Snapshot], account: AccountListing
-) -> dict[str, Allowance]:
-    """Return the limit, spending and reset time of each target that has a limit."""
-    allowances = {
-        name: budget.allowance
-        for name, budget in compute_budget_usages(snapshots, account, account.started_at).items()
-    }
-    return {name: allowance for name, allowance in allowances.items() if allowance is not None}
+def _with_budgets(
+    usage: UsageSnapshot, snapshots: Iterable[Snapshot], account: AccountListing
+) -> UsageSnapshot:
+    """Return the usage with each target's lifetime spending, and its allowance if it has a limit."""
+    budgets = compute_budget_usages(snapshots, account, account.started_at).items()
+    return replace(
+        usage,
+        allowances={name: allowance for name, budget in budgets if (allowance := budget.allowance)},
+        lifetime_spent={name: budget.lifetime_spent for name, budget in budgets},
+    )
 
 
 def fetch_workspace_spending(
@@ -370,8 +368,8 @@ def collect_current_usage(
             else snapshot
         )
 
-    allowances = _compute_allowances(map(with_peers, snapshots), account)
-    return replace(usage, targets=spent, allowances=allowances), missing
+    usage = _with_budgets(usage, map(with_peers, snapshots), account)
+    return replace(usage, targets=spent), missing
 
 
 def _has_spent_this_month(usage: UsageSnapshot, target: str) -> bool:

@@ -23,7 +23,11 @@ def describe_allowance(state: DaemonState, name: str) -> dict[str, Any] | None:
         return None
     unlimited = {"spent": round(usage.spent_this_month, 6), "limit": None, "until": None}
     allowance = usage.allowance.to_json() if usage.allowance is not None else unlimited
-    return {"at": format_timestamp(observed_at), **allowance}
+    return {
+        "at": format_timestamp(observed_at),
+        **allowance,
+        "lifetime_spent": usage.lifetime_spent,
+    }
 
 
 def _find_reconciled_usage(state: DaemonState, name: str) -> tuple[BudgetUsage, datetime] | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
@@ -15,9 +16,10 @@ import pytest
 from rotator.sandbox.samples import SETTINGS
 from tests.deployment import guides
 from tests.support.customers import GROUP
+from tests.support.existing_keys import hash_of
 from tests.support.markdown import blocks
 from tests.support.paths import ROOT
-from tests.support.stand import CALM, Stand
+from tests.support.stand import CALM, FIELD, Stand
 
 
 def run_commands(stand: Stand, *sections: str) -> list[str]:
@@ -51,7 +53,34 @@ def test_the_commands_for_plans_work(stand: Stand) -> None:
     stand.write([], policy=CALM, more=blocks("toml")[0] + blocks("toml")[-1])
     assert len(run_commands(stand, "Add a customer", "Change a plan")) > 8
     acme, _ = stand.document("customer", "list")["members"]
-    assert (acme["state"], acme["plan"], acme["limit"]) == ("active", "credit", 40)
+    assert (acme["state"], acme["plan"], acme["limit"]) == ("active", "credit", 35.5)
+
+
+@pytest.mark.usefixtures("fixed_date")
+def test_the_top_up_leaves_exactly_the_payment_to_spend(stand: Stand, advance_clock) -> None:
+    def spend(amount: float) -> str:
+        key = hash_of(stand.sandbox.vault.read("customer-keys/acme")["data"][FIELD])
+        stand.sandbox.account.spend(key, amount)
+        return key
+
+    stand.write([], policy=CALM, more=blocks("toml")[0] + blocks("toml")[-1])
+    run_commands(stand, "Add a customer")
+    first = spend(11.30)
+    stand.call("rotate", "acme")
+    for _ in range(4):
+        advance_clock(timedelta(days=5))
+        stand.call("run", "--once")
+    assert stand.issued()[first]["deleted"]
+    spend(4.20)
+
+    report, _ = run_commands(stand, "Prepaid credit")
+
+    (row,) = json.loads(report)["spending"]
+    assert row["spent"] == 4.20
+    (script,) = guides.blocks("customers.md", "Prepaid credit")
+    assert f'# "lifetime_spent": {row["lifetime_spent"]}\n' in script
+    (acme,) = stand.document("customer", "list")["members"]
+    assert acme["can_spend"] == pytest.approx(20)
 
 
 def test_the_import_works_on_the_embedded_store(embedded: Stand) -> None:

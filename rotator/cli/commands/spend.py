@@ -223,6 +223,8 @@ def _report_to_json(report: SpendReport, by: Grouping) -> dict[str, Any]:
             they describe the key that is closest to its limit
         limit_enforced: false while a key is [exempt from the limit](rotation.md#money). Null if
             `allowance` is null
+        lifetime_spent: what a lifetime limit would count as spent, for [a top-up](customers.md#prepaid-credit).
+            Null if that is unknown, for a past period, and in a row that adds up several targets
         at_least: true if the amount is a lower bound, because a key was deleted outside rotator
             before its final usage was recorded
         counted_for: for a shared key, or the key of a removed target, the target to which the spending is attributed
@@ -244,6 +246,7 @@ def _report_to_json(report: SpendReport, by: Grouping) -> dict[str, Any]:
                 **_amounts_to_json(row),
                 "allowance": row.allowance.to_json() if row.allowance else None,
                 "limit_enforced": not row.allowance.exemption if row.allowance else None,
+                "lifetime_spent": row.lifetime_spent,
                 "at_least": row.is_lower_bound,
                 "counted_for": row.key_owner,
                 "kind": row.kind if by == "key" else None,

@@ -41,6 +41,7 @@ from rotator.core.model.actions import NeedKeyLookup, Plan, SetKeyLimit
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.adopted_keys import find_counted_exempt_keys
+from rotator.core.spending.usage import REPORT_DECIMALS, may_have_been_served
 from rotator.core.target import KeySettings, OverLimitAction
 
 _AMOUNT_DECIMALS = 9
@@ -218,13 +219,28 @@ def build_configured_budget(
         counted: the hashes of the exempt keys to include, by default a customer's own.
     """
     settings = snapshot.target.key
-    ledger = snapshot.ledger
-    now = snapshot.earliest_now
     if settings.limit is None or not snapshot.target.is_configured:
         return None
+    return _build_budget(snapshot, resolve_limit(settings, inherit_from), counted)
+
+
+def compute_lifetime_spending(snapshot: Snapshot) -> float | None:
+    """Return what a lifetime limit would count as spent, or None if a part of that is unknown."""
+    ledger = snapshot.ledger
+    hashes = {key.hash for key in ledger.list_tracked_keys()}
+    limit = resolve_limit(snapshot.target.key, snapshot.find_served_key())
+    budget = _build_budget(snapshot, replace(limit, reset=None), None)
+    omitted = hashes - budget.spent_by_key.keys()
+    if not budget.is_spending_known() or any(may_have_been_served(ledger, key) for key in omitted):
+        return None
+    return round(budget.total_spent, REPORT_DECIMALS)
+
+
+def _build_budget(snapshot: Snapshot, limit: KeyLimit, counted: Collection[str] | None) -> Budget:
+    ledger = snapshot.ledger
+    now = snapshot.earliest_now
     if counted is None:
         counted = find_counted_exempt_keys(snapshot)
-    limit = resolve_limit(settings, inherit_from)
     # A reading from just after a reset may still show the previous period's spending.
     reliable_from = get_limit_period_start(limit.reset, now) + RESET_LAG
 

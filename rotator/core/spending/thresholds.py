@@ -37,6 +37,7 @@ from rotator.core.spending.limit_in_force import (
 from rotator.core.spending.limits import (
     Budget,
     build_served_key_budget,
+    compute_lifetime_spending,
     has_configured_limit,
 )
 from rotator.core.spending.usage import Allowance
@@ -67,6 +68,7 @@ class BudgetUsage:
         uncounted_byok: BYOK spending since the last reset that the limit does not count.
         is_exhausted: whether the limit is reached, which it can be with less than a cent left.
         exemption: says that a key is exempt from the limit and what ends that, or is "".
+        lifetime_spent: what a lifetime limit would count as spent, or None if that is unknown.
     """
 
     spent_this_month: float = 0.0
@@ -78,6 +80,7 @@ class BudgetUsage:
     uncounted_byok: float = 0.0
     is_exhausted: bool = False
     exemption: str = ""
+    lifetime_spent: float | None = None
 
     @property
     def spent_fraction(self) -> float:
@@ -113,8 +116,9 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
     if budget is not None and not is_shared_without_limit(snapshot):
         remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
     budget = build_unenforced_budget(snapshot) or budget
+    lifetime_spent = compute_lifetime_spending(snapshot)
     if budget is None or budget.limit_amount == inf:
-        return BudgetUsage(remaining=remaining)
+        return BudgetUsage(remaining=remaining, lifetime_spent=lifetime_spent)
     reset = budget.limit.reset
     return BudgetUsage(
         spent_against_limit=budget.reported_spent,
@@ -125,6 +129,7 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
         uncounted_byok=budget.uncounted_byok,
         is_exhausted=budget.is_exhausted(),
         exemption=describe_exemption(snapshot),
+        lifetime_spent=lifetime_spent,
     )
 
 

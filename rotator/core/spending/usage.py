@@ -191,6 +191,7 @@ class UsageSnapshot:
             key's spending is attributed.
         key_names: by hash, the names of keys that belong to no target and have spent something.
             They are not in the JSON form, because 0.9.0 would take them for damage.
+        lifetime_spent: `BudgetUsage.lifetime_spent` by target name. It is not in the JSON form.
     """
 
     observed_at: datetime
@@ -199,6 +200,7 @@ class UsageSnapshot:
     keys: Mapping[str, KeyUsage] = field(default_factory=dict)
     attributed_to: Mapping[str, str] = field(default_factory=dict)
     key_names: Mapping[str, str] = field(default_factory=dict)
+    lifetime_spent: Mapping[str, float | None] = field(default_factory=dict)
 
     def get_target_spending(self, target: str) -> SpendingReading:
         """Return a target's spending as of `observed_at`, or zero for an unknown target."""

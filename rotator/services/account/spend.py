@@ -85,6 +85,8 @@ class SpendRow:
         is_lower_bound: whether the true amount may be higher, because a key was deleted before its
             final usage was read.
         key_owner: if the target shares its key, the target to which the spending is attributed.
+        lifetime_spent: what a lifetime limit would count as spent. None if that is unknown, if the
+            period is over, and in a merged row, because each target has a limit of its own.
         key_hash: the key's hash, if the row stands for one key.
         limit_reset: the period of that key's own limit.
     """
@@ -96,6 +98,7 @@ class SpendRow:
     allowance: Allowance | None = None
     is_lower_bound: bool = False
     key_owner: str | None = None
+    lifetime_spent: float | None = None
     key_hash: str | None = None
     limit_reset: LimitReset | None = None
 
@@ -130,6 +133,7 @@ class SpendRow:
             ),
             is_lower_bound=self.is_lower_bound or other.is_lower_bound,
             key_owner=None,
+            lifetime_spent=None,
         )
 
 
@@ -237,7 +241,13 @@ def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]
         rows = _merge_rows_by_name(
             row
             if config_entry_name(row.name) == row.name
-            else replace(row, name=config_entry_name(row.name), allowance=None, key_owner=None)
+            else replace(
+                row,
+                name=config_entry_name(row.name),
+                allowance=None,
+                key_owner=None,
+                lifetime_spent=None,
+            )
             for row in rows
         )
     return sorted(rows, key=lambda row: (-row.spent.credits, -row.spent.byok, row.name))
@@ -276,6 +286,7 @@ def _compute_current_month(
             usage.allowances.get(name),
             name in undercounted,
             usage.attributed_to.get(name),
+            usage.lifetime_spent.get(name),
         )
         for name, spending in usage.targets.items()
         if name != UNMANAGED_KEYS_TARGET

@@ -10,7 +10,8 @@ from rotator.secret import Secret
 from rotator.web.app import WebApp, WebRequest
 from rotator.web.audit_recorder import AuditRecorder
 from tests.integration.daemon.harness import running
-from tests.support.stand import eventually
+from tests.support.existing_keys import make_key
+from tests.support.stand import FIELD, eventually
 
 GROUP = """
 [[group]]
@@ -125,6 +126,20 @@ def test_an_upgrade_is_not_answered_with_the_exhausted_limit_of_the_old_plan(sta
     backend.daemon._reconciler.stop()  # as if the reconcile waited in a long queue
     backend.write({"acme": {"plan": "pro"}})
     assert backend.ask("acme") == (200, "active", "pro", "being_created")
+
+
+def test_the_lifetime_spending_is_reported_unless_it_is_unknown(stand, backend):
+    others = set(stand.issued())
+    backend.write({"acme": {"plan": "pro"}})
+    backend.wait_for("acme", 200, "active", "pro", None)
+    (key,) = stand.issued().keys() - others
+    stand.sandbox.account.spend(key, 2.5, byok=1)
+    eventually(lambda: backend.get("customers/acme")[1]["lifetime_spent"] == 2.5, "it is listed")
+
+    stand.sandbox.vault.write("customer-keys/beta", {FIELD: make_key(stand, limit=1)})
+    backend.write({"beta": {"plan": "pro"}})
+    backend.wait_for("beta", 200, "active", "pro", None)
+    assert backend.get("customers/beta")[1]["lifetime_spent"] is None, "its key was not imported"
 
 
 def test_the_status_is_served_before_the_first_key_listing(stand, monkeypatch):

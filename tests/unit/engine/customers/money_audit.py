@@ -365,6 +365,9 @@ class AuditedShop(PaymentShop):
     def audit_limit(self, owner, budget):
         """Directly after a run, no overshoot is allowed: at the limit, no key may spend any more."""
         served = self.served(owner)
+        if owner.customer:
+            lifetime = self.charged(owner.keys, None)
+            assert budget.lifetime_spent == pytest.approx(lifetime), f"wrong top-up for {owner}"
         counted = [key for key in owner.keys if key != owner.forgiven or key == served]
         spent = self.charged(counted, owner.reset)
         # A rotation never refills a lifetime limit, so such an application passes on its remainder.
