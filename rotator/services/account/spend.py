@@ -219,15 +219,14 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
 
 def _list_unattributed_rest(total: SpendAmount, key_rows: list[SpendRow]) -> list[SpendRow]:
     """Return a row for the part of the other keys' total that no key's row has, if there is any."""
-    rest = SpendAmount(
+    amounts = (
         total.credits - sum(row.spent.credits for row in key_rows),
         total.byok - sum(row.spent.byok for row in key_rows),
     )
     # The total and each row are rounded separately.
     max_rounding_error = (len(key_rows) + 1) * 0.5 / 10**REPORT_DECIMALS
-    if max(abs(rest.credits), abs(rest.byok)) <= max_rounding_error:
-        return []
-    return [SpendRow(_UNATTRIBUTED, rest)]
+    rest = SpendAmount(*(amount if abs(amount) > max_rounding_error else 0.0 for amount in amounts))
+    return [SpendRow(_UNATTRIBUTED, rest)] if rest != SpendAmount() else []
 
 
 def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]:

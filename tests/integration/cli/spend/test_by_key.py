@@ -118,6 +118,14 @@ def test_a_key_whose_name_is_lost_is_in_the_unattributed_rest(stand, keys, end_m
     assert read_key_amounts(stand, *DECEMBER) == expected
 
 
+def test_rounding_leaves_no_rest(stand, end_month):
+    for number in range(5):
+        stand.sandbox.account.spend(make_key(stand, f"key {number}"), 0.1000004)
+    stand.call("run", "--once")
+    end_month()
+    assert {row["kind"] for row in read_key_rows(stand, *DECEMBER)} == {"other_key"}
+
+
 def test_a_period_is_not_closed_while_the_names_cannot_be_read(stand, keys, end_month):
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/key-names", count=None))
     end_month()
