@@ -49,7 +49,9 @@ def split_into_chunks(
     size = overhead_bytes
     for field, entries in fields.items():
         for name, entry in entries.items():
-            entry_bytes = measure_json_bytes({name: entry})
+            # Vault stores each of these characters, which a key's name may have, as six bytes.
+            escaped = sum(map(str(entry).count, "&<>"))
+            entry_bytes = measure_json_bytes({name: entry}) + 5 * escaped
             is_full = len(chunk[field]) == MAX_SECRET_ENTRIES or size + entry_bytes > max_bytes
             if is_full and any(chunk.values()):
                 yield chunk

@@ -1,0 +1,17 @@
+"""A Vault with Raft storage, whose size limit the development server lacks, accepts each part."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.core.secret_size import split_into_chunks
+from tests.support.servers.vault_cluster import VaultCluster
+
+
+@pytest.mark.slow
+def test_the_rows_of_ten_thousand_keys_fit_although_vault_escapes_names(vault_binary, tmp_path):
+    rows = {f"{number:064}": ["R&D <team>", 0, 1234.123456, 1.5] for number in range(10_000)}
+    with VaultCluster(vault_binary, tmp_path, 1, raft=True) as vault:
+        for version, part in enumerate(split_into_chunks({"keys": rows}, 0), 1):
+            written = vault.call("POST", "secret/data/report", {"data": part})
+            assert written["data"]["version"] == version
