@@ -98,7 +98,7 @@ def run_until_resynced(services: Servers, command: list[str]) -> Iterator[subpro
     ) as daemon:
         assert daemon.stderr is not None
         for line in daemon.stderr:
-            if json.loads(line)["event"] == "resync":
+            if "listed" in json.loads(line):
                 break
         threading.Thread(target=daemon.stderr.read, daemon=True).start()
         try:

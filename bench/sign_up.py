@@ -218,7 +218,7 @@ def run_daemons(backend: Backend, source: Path, size: int, replicas: int) -> Ite
 
 
 def has_resynced(log: Path) -> bool:
-    return '"event":"resync"' in log.read_text()
+    return '"listed":' in log.read_text()
 
 
 def measure_when_idle(change: Callable[[int], None], numbers: Iterator[int]) -> float:

@@ -253,7 +253,7 @@ class AccountWatcher:
         key_counts = {"listed": report.key_count, "foreign": report.foreign_key_count}
         _log.log(
             logging.DEBUG if key_counts == self._last_key_counts else logging.INFO,
-            "resync",
+            "resync complete: listed the account's keys (foreign means not managed here)",
             extra=key_counts,
         )
         self._last_key_counts = key_counts

@@ -211,7 +211,7 @@ def test_shutdown_is_graceful_while_vault_is_unresponsive(stand: Stand) -> None:
     stand.write(policy=CALM, daemon='resync = "1s"', **LONG_TIMEOUTS)
     process = stand.start("run")
     # A shutdown waits for a write, and the first resync still records key ages after its audit event.
-    logged(process, '"event":"resync"')
+    logged(process, '"listed":')
     fault = stand.sandbox.faults.add(
         Fault(kind=FaultKind.LATENCY, api="vault", seconds=600, count=None)
     )

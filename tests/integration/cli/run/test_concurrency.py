@@ -48,7 +48,7 @@ def daemon(stand: Stand) -> Process:
     process = stand.start("run")
     assert process.stderr is not None
     for line in process.stderr:
-        if '"event":"resync"' in line:
+        if '"listed":' in line:
             return process
     raise AssertionError("the daemon ended")
 
