@@ -14,15 +14,15 @@ import pytest
 from tests.support.paths import ROOT
 
 COMMITS = {
-    1: "8ada692",
-    2: "9771bf2",
-    3: "7d0359d",
-    4: "86ce948",
-    5: "6237e46e",
-    6: "3a975551",
-    7: "129505c1",
-    8: "c372e6d4",
-    9: "55cf10e9",
+    1: "8ada692",  # 0.1.0
+    2: "9771bf2",  # 0.2.0, which reports 0.1.0
+    3: "7d0359d",  # 0.3.0
+    4: "86ce948",  # 0.4.1, which reports 0.4.0
+    5: "6237e46e",  # 0.5.0, with some fixes of 0.6.0
+    6: "3a975551",  # 0.6.0
+    7: "129505c1",  # 0.7.0
+    8: "c372e6d4",  # 0.8.0
+    9: "55cf10e9",  # 0.9.0
 }
 """The last commit of each release."""
 
