@@ -20,7 +20,7 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools test-tools demo test test-slow test-deployment test-full drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs pictures format lock dist release clean
+.PHONY: help venv tools test-tools demo test test-slow test-deployment test-full drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs transcripts pictures format lock dist release clean
 
 help:  ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -127,7 +127,7 @@ test-scheduled-changes: tools  ## apply scheduled changes to CHANGES (1000) of C
 coverage: tools  ## list the lines that `test` and `test-slow` never reach
 	$(PYTEST) -m "not full" --cov $(ARGS)
 
-bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports (25 minutes)
+bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports
 	$(BIN)/python -m bench.start
 	$(BIN)/python -m bench.rotate
 	$(BIN)/python -m bench.daemon
@@ -149,7 +149,10 @@ lint: venv  ## check style, formatting, types, the direction of imports, workflo
 docs: venv  ## regenerate the reference tables in docs/ and the audit event schema
 	$(BIN)/python -m docs.tables
 
-pictures: venv  ## regenerate docs/images and the README's sample output (needs Chromium)
+transcripts: tools  ## regenerate the sample output on the pages about Vault, backups and troubleshooting
+	$(BIN)/python -m tests.repo.transcripts
+
+pictures: transcripts  ## the same, and also docs/images and the README's sample output (needs Chromium)
 	$(BIN)/python -m tests.e2e.browser.pictures
 
 format: venv  ## format the code and apply the linter's automatic fixes

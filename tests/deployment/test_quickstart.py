@@ -19,7 +19,8 @@ from tests.support.programs import find_program
 SCRIPT = """\
 set -euo pipefail
 ip link set lo up
-{start}
+vault server -dev -dev-root-token-id=root > vault.log 2>&1 &
+export VAULT_ADDR=http://127.0.0.1:8200 VAULT_TOKEN=root
 (cd {root} && exec {python} -m rotator sandbox --no-vault --openrouter-port 8081 --management-key try-out) > sandbox.log 2>&1 &
 # A reader is slower than this script, and types the management key.
 for port in 8081 8200; do until (: < /dev/tcp/127.0.0.1/$port) 2> /dev/null; do sleep 0.1; done; done
@@ -35,7 +36,8 @@ def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
     vault_binary: Path, tmp_path: Path
 ) -> None:
     find_program("unshare")
-    install, start, configure, rotate = blocks("vault.md", "Set up rotation")
+    (install,) = blocks("vault.md", "Install")
+    configure, rotate = blocks("vault.md", "Set up rotation")
     here = "rotator init --yes --base-url http://127.0.0.1:8081/api/v1 "
     assert "rotator init " in configure
     tools, home = tmp_path / "tools", tmp_path / "home"
@@ -53,7 +55,6 @@ def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
     script = SCRIPT.format(
         root=ROOT,
         python=sys.executable,
-        start=start,
         configure=configure.replace("rotator init ", here, 1),
         rotate=rotate,
     )

@@ -60,10 +60,18 @@ def test_the_daemon_rotates_a_key_in_vault_and_writes_the_event_that_is_shown(
         lambda: '"resync"' in stand.audit.read_text() if stand.audit.exists() else False,
         "the start",
     )
-    subprocess.run(["sh", "-c", shlex.join(kill).replace("PID", str(daemon.pid))], check=True)
+    started = next(line for line in daemon.stderr if '"holder"' in line)
+    _, pid, _ = json.loads(started)["holder"].rsplit("-", 2)
+    assert int(pid) == daemon.pid
+    subprocess.run(["sh", "-c", shlex.join(kill).replace("PID", pid)], check=True)
     eventually(lambda: stand.served() != first, "the rotation")
     daemon.terminate()
     daemon.communicate(timeout=60)
+
+    assert stand.config().http is None
+    assert "add the line `[http]` at the end" in README
+    stand.path.write_text(f"{stand.path.read_text()}[http]\n")
+    assert stand.config().http is not None
 
     second = stand.served()
     assert stand.call(*once[1:]).exit_code == 0

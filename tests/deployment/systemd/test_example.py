@@ -57,7 +57,8 @@ def test_a_service_that_a_timer_restarts_never_fails(
             machine.run("ln", "-s", "private/rotator", "/var/lib/rotator")
             machine.systemctl("start", "billing-key.path")
             page = (ROOT / "docs/vault.md").read_text(encoding="utf-8")
-            ((hook,),) = (tomllib.loads(sample)["hook"] for sample in SAMPLE.findall(page))
+            (sample,) = (sample for sample in SAMPLE.findall(page) if "[[hook]]" in sample)
+            (hook,) = tomllib.loads(sample)["hook"]
             rotate_under(
                 stand,
                 lambda: machine.journal("billing.service", 10_000),

@@ -8,14 +8,8 @@ that of ``rotator sandbox --sample-spending``.
 from __future__ import annotations
 
 import json
-import os
-import pty
-import re
-import subprocess
 import sys
-import termios
 import textwrap
-from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -25,6 +19,7 @@ from rotator.sandbox.server import Sandbox
 from tests.e2e.browser.conftest import launch_chromium
 from tests.e2e.browser.visits import serving, visiting
 from tests.support.readme import abridge_event
+from tests.support.sample_output import hide_home, run_on_terminal, write_sample_output
 from tests.unit.core.builders import DAY, HOUR
 from tests.unit.web.samples import (
     Sample,
@@ -80,28 +75,6 @@ def write_screenshots(directory: Path) -> None:
                 print(f"wrote {path.relative_to(ROOT)}")
 
 
-def run_on_terminal(arguments: list[str], directory: Path, environment: dict[str, str]) -> str:
-    """Run rotator on an 80-column terminal, and return the text that remains on the screen."""
-    controller, terminal = pty.openpty()
-    termios.tcsetwinsize(terminal, (24, 80))
-    streams = {"stdin": terminal, "stdout": terminal, "stderr": terminal}
-    with subprocess.Popen(
-        [*ROTATOR, *arguments], cwd=directory, env=environment, **streams
-    ) as process:
-        os.close(terminal)
-        output = b""
-        with suppress(OSError):  # Linux reports a closed terminal as an error.
-            while chunk := os.read(controller, 4096):
-                output += chunk
-    os.close(controller)
-    text = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", output.decode())
-    # A progress message is overwritten after a carriage return.
-    text = "\n".join(line.rpartition("\r")[2].rstrip() for line in text.split("\r\n"))
-    if process.returncode:
-        sys.exit(f"`rotator {arguments[0]}` exited with {process.returncode}:\n{text}")
-    return text.strip("\n")
-
-
 def build_environment(home: Path, sandbox: Sandbox) -> dict[str, str]:
     return {
         "HOME": str(home),
@@ -123,12 +96,9 @@ def record_rotation() -> str:
         write_sample_env_file(sandbox, home).rename(application / ".env")
         environment = build_environment(home, sandbox)
         options = ["--yes", "--restart", "true", "--base-url", sandbox.openrouter_url]
-        run_on_terminal(["add", ".env", *options], application, environment)
-        output = run_on_terminal(["rotate", "billing"], application, environment)
-        output = output.replace(str(home), "~")
-        if home.name in output or str(ROOT) in output:
-            sys.exit(f"the output contains a local path, so README.md was not changed:\n{output}")
-    return output
+        run_on_terminal([*ROTATOR, "add", ".env", *options], application, environment)
+        output = run_on_terminal([*ROTATOR, "rotate", "billing"], application, environment)
+    return hide_home(output, home)
 
 
 def record_audit_event() -> str:
@@ -142,23 +112,15 @@ def record_audit_event() -> str:
             "VAULT_ADDR": sandbox.vault_url,
             "VAULT_TOKEN": sandbox.vault_token,
         }
-        run_on_terminal(["init", "--yes", "--base-url", sandbox.openrouter_url], home, environment)
-        run_on_terminal(["run", "--once", "--force"], home, environment)
+        run_on_terminal(
+            [*ROTATOR, "init", "--yes", "--base-url", sandbox.openrouter_url], home, environment
+        )
+        run_on_terminal([*ROTATOR, "run", "--once", "--force"], home, environment)
         lines = (home / "audit.jsonl").read_text().splitlines()
     *_, outcome = (event for event in map(json.loads, lines) if event["event"] == "key.create")
     # Lines are broken only between fields, so that the sample stays valid JSON.
     text = json.dumps(abridge_event(outcome), separators=(", ", ":"))
     return textwrap.fill(text, 96, subsequent_indent=" ", break_on_hyphens=False)
-
-
-def write_sample_output(readme: Path, name: str, block: str) -> None:
-    marker = f"<!-- output: {name} -->"
-    pattern = re.compile(rf"(?<={marker}\n).*?(?=<!-- /output -->)", re.DOTALL)
-    text, count = pattern.subn(lambda _: block, readme.read_text())
-    if count != 1:
-        sys.exit(f"{readme.name} must have exactly one {marker} block")
-    readme.write_text(text)
-    print(f"wrote the {name} sample in {readme.name}")
 
 
 if __name__ == "__main__":
