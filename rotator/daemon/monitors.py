@@ -45,6 +45,7 @@ class AccountObservation:
         snapshots: the targets that go with `listing`.
         rule: the current rule for unmanaged keys, which may be newer than `config`.
         may_write: False for a command, which stores and audits nothing.
+        shows_keys: False for a single run, which only sends notifications about keys.
     """
 
     config: Config
@@ -58,6 +59,7 @@ class AccountObservation:
     rule: KeyRule | None = None
     rule_report: RuleReport | None = None
     may_write: bool = True
+    shows_keys: bool = True
 
 
 def _monitor_management_key(seen: AccountObservation) -> AccountReport | None:
@@ -96,10 +98,11 @@ def _monitor_key_limits(seen: AccountObservation) -> AccountReport | None:
     keys = seen.listing.keys.values() if is_monitoring else ()
     rule = seen.rule or KeyRule()
     now = seen.listing.started_at
+    alerts_only = not seen.shows_keys
     problems = tuple(
         problem
         for key in keys
-        if (problem := check_key_limit(key, rule, settings.notify_at, now))
+        if (problem := check_key_limit(key, rule, settings.notify_at, now, alerts_only=alerts_only))
         if is_unmanaged(seen.context, key)
     )
     return AccountReport(problems, dict.fromkeys(map(name_limit_subject, keys), AlertSet(now)))

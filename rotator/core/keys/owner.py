@@ -65,7 +65,7 @@ def classify_key(
         former: the targets that had the key, and leave it as it is.
     """
     for role, names in ((KeyRole.SERVED, serving), (KeyRole.OLD, retiring)):
-        if target := min(filter(is_configured, names), default=None):
+        if names and (target := min(filter(is_configured, names), default=None)):
             return KeyOwner(role, target)
     recorded = min((*serving, *retiring, *former), default=None)
     marker = parse_marker(key.name)

@@ -50,13 +50,21 @@ def name_limit_subject(key: IssuedKey) -> str:
 
 
 def check_key_limit(
-    key: IssuedKey, rule: KeyRule, notify_at: Iterable[int], now: datetime
+    key: IssuedKey,
+    rule: KeyRule,
+    notify_at: Iterable[int],
+    now: datetime,
+    *,
+    alerts_only: bool = False,
 ) -> AccountProblem | None:
-    """Return a working key's problem with its own limit. A limit of 0 is deliberate."""
+    """Return a working key's problem with its own limit. A limit of 0 is deliberate.
+
+    Args:
+        alerts_only: skip a problem that is not notified. Thousands of keys can have one.
+    """
     if key.usage == 0 or not key.limit or find_invalid_reason(key, now) is not None:
         return None
     limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
-    label = format_limit(key.limit, key.limit_reset)
     spent = count_against_limit(limit, key) or 0.0
     crossed = find_crossed_threshold(spent, key.limit, is_exhausted=is_at_limit(key))
     share = select_notified_threshold(crossed, notify_at)
@@ -65,6 +73,10 @@ def check_key_limit(
     if share and not is_near_reset(key.limit_reset, now) and not rule.should_disable(key):
         name = f"{short_hash(key.hash)} limit {share} of {_name_limit_period(limit, now)}"
         alert = AlertId(name_limit_subject(key), name, now)
+    is_shown = not alerts_only and (crossed == 100 or is_nearly_spent(key.limit - spent))
+    if alert is None and not is_shown:
+        return None
+    label = format_limit(key.limit, key.limit_reset)
     if crossed == 100:
         until = format_until_reset(get_limit_period_end(key.limit_reset, now))
         summary = f"has reached its limit of {label}, so its paid requests are rejected {until}"
@@ -75,7 +87,7 @@ def check_key_limit(
         return AccountProblem(
             ProblemKind.KEY_NEARLY_SPENT, summary, NEARLY_SPENT_ADVICE, alert, key
         )
-    return AccountProblem(ProblemKind.KEY_THRESHOLD, summary, "", alert, key) if alert else None
+    return AccountProblem(ProblemKind.KEY_THRESHOLD, summary, "", alert, key)
 
 
 def check_exempt_key(

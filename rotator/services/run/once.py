@@ -197,6 +197,7 @@ def _reconcile_and_notify(
         snapshots=[report.snapshot for report in run.reports.values() if report.snapshot],
         rule=read_rule(),
         rule_report=key_rule,
+        shows_keys=False,
     )
     account = report_account(seen)
     if runtime.notifier is not None:
