@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from os.path import commonprefix
-
 import click
 
 _SCHEDULE = "`rotator service install` schedules rotator, and `rotator run` starts the daemon"
@@ -87,7 +85,7 @@ class AdvisingGroup(click.Group):
 def _is_misspelling(typed: str, command: str) -> bool:
     """Return whether one letter is missing, extra or wrong, or two adjacent letters are swapped."""
     for _ in ("beginning", "end"):
-        length = len(commonprefix((typed, command)))  # noqa: RUF071 - these are words, not paths
-        typed = typed[length:][::-1]
-        command = command[length:][::-1]
+        while typed and command and typed[0] == command[0]:
+            typed, command = typed[1:], command[1:]
+        typed, command = typed[::-1], command[::-1]
     return max(len(typed), len(command)) <= 1 or (len(typed) == 2 and typed[::-1] == command)

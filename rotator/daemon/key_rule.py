@@ -6,11 +6,12 @@ import logging
 from collections import deque
 
 from rotator.core.model.account_problems import ProblemKind
+from rotator.core.spending.key_rule import RuleReport
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
 from rotator.daemon.monitor_results import record_observation
 from rotator.daemon.monitors import AccountObservation
-from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
+from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.wiring.removed_limits import RuleReader
 

@@ -24,11 +24,10 @@ from rotator.core.spending.key_alerts import (
     check_key_limit,
     name_limit_subject,
 )
-from rotator.core.spending.key_rule import KeyRule
+from rotator.core.spending.key_rule import KeyRule, RuleReport
 from rotator.core.spending.rule_alerts import check_rule, check_rule_changes
 from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
-from rotator.engine.key_rule.enforcer import RuleReport
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_owners import is_unmanaged
 from rotator.engine.storage.alert_record import read_alert_record

@@ -21,8 +21,7 @@ from datetime import datetime, timedelta
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import get_limit_period_end
-from rotator.core.spending.key_rule import NO_RECORD, KeyState, explain_disabled
-from rotator.engine.key_rule.enforcer import RuleReport
+from rotator.core.spending.key_rule import NO_RECORD, KeyState, RuleReport, explain_disabled
 from tests.simulation.invariants import SimulationChecker
 from tests.simulation.ports import STALE_BY
 from tests.unit.engine.invariants import BrokenInvariantError

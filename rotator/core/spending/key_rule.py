@@ -121,6 +121,24 @@ class RuleStep:
         return self.key if self.disabled is None else replace(self.key, disabled=self.disabled)
 
 
+@dataclass(slots=True)
+class RuleReport:
+    """The result of one pass, with the keys and their records as they are afterwards.
+
+    Attributes:
+        skipped: the keys that a target has, or whose change OpenRouter has rejected.
+        pending: how many keys still need a step.
+        error: what ended the pass, or else the keys that failed, or "".
+    """
+
+    keys: dict[str, IssuedKey] = field(default_factory=dict)
+    records: dict[str, KeyRecord] = field(default_factory=dict)
+    steps: list[RuleStep] = field(default_factory=list)
+    skipped: set[str] = field(default_factory=set)
+    pending: int = 0
+    error: str = ""
+
+
 def plan_step(
     rule: KeyRule | None,
     key: IssuedKey,

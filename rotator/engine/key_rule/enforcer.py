@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 from datetime import timedelta
 from math import inf
 
@@ -15,6 +14,7 @@ from rotator.core.spending.key_rule import (
     KeyRecord,
     KeyRule,
     KeyState,
+    RuleReport,
     RuleStep,
     plan_step,
 )
@@ -48,24 +48,6 @@ _MIN_PATIENCE_SECONDS = 120.0
 
 _SCAN_LIFETIME_FACTOR = 10
 """A scan of the targets is used for this many times its duration, which bounds the store's load."""
-
-
-@dataclass(slots=True)
-class RuleReport:
-    """The result of one pass, with the keys and their records as they are afterwards.
-
-    Attributes:
-        skipped: the keys that a target has, or whose change OpenRouter has rejected.
-        pending: how many keys still need a step.
-        error: what ended the pass, or else the keys that failed, or "".
-    """
-
-    keys: dict[str, IssuedKey] = field(default_factory=dict)
-    records: dict[str, KeyRecord] = field(default_factory=dict)
-    steps: list[RuleStep] = field(default_factory=list)
-    skipped: set[str] = field(default_factory=set)
-    pending: int = 0
-    error: str = ""
 
 
 def select_candidates(rule: KeyRule | None, keys: Iterable[IssuedKey]) -> dict[str, IssuedKey]:

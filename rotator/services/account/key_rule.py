@@ -14,8 +14,15 @@ from rotator.config.toml_edit import append_element, remove_table, remove_value,
 from rotator.core.formatting import format_names, quote_untrusted, short_hash
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.keys.owner import KeyRole, classify_key
-from rotator.core.spending.key_rule import NO_RECORD, KeyRule, KeyState, RuleStep, preview_steps
-from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
+from rotator.core.spending.key_rule import (
+    NO_RECORD,
+    KeyRule,
+    KeyState,
+    RuleReport,
+    RuleStep,
+    preview_steps,
+)
+from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.key_rule.ownership import find_target_keys
 from rotator.engine.storage.audit import audit_command
 from rotator.engine.storage.key_records import read_records

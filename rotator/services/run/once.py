@@ -12,12 +12,13 @@ from rotator.core.model.actions import Action, summarize_actions
 from rotator.core.model.credential_expiry import ExpiringCredential
 from rotator.core.model.health import Attempt, assess_health
 from rotator.core.planner.status import TargetStatus
+from rotator.core.spending.key_rule import RuleReport
 from rotator.daemon.credentials import look_up_credentials
 from rotator.daemon.monitors import AccountObservation, report_account
 from rotator.daemon.notifications import notify_operator_action_required, notify_run_result
 from rotator.daemon.once import run_once
 from rotator.engine.context import Context
-from rotator.engine.key_rule.enforcer import RuleEnforcer, RuleReport
+from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.spend_monitor import poll_credit

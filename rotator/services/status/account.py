@@ -7,10 +7,9 @@ from dataclasses import replace
 
 from rotator.config import Config
 from rotator.core.model.account_problems import AccountReport
-from rotator.core.spending.key_rule import NO_RECORD, preview_steps
+from rotator.core.spending.key_rule import NO_RECORD, RuleReport, preview_steps
 from rotator.daemon.monitors import AccountObservation, report_account
 from rotator.engine.context import Context
-from rotator.engine.key_rule.enforcer import RuleReport
 from rotator.engine.key_rule.ownership import UnknownOwnersError, find_target_keys
 from rotator.engine.observation.key_listing import list_other_workspaces
 from rotator.engine.observation.key_owners import is_unmanaged

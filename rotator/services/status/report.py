@@ -16,9 +16,8 @@ from rotator.core.model.liveness import LastRun, RunDescription
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.credit import CreditBalance
-from rotator.core.spending.key_rule import RuleStep
+from rotator.core.spending.key_rule import RuleReport, RuleStep
 from rotator.core.target import AccessState, Target
-from rotator.engine.key_rule.enforcer import RuleReport
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import Problem, ServiceError
 from rotator.services.customers.group_summary import GroupSummary
