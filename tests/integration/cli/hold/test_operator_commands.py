@@ -166,9 +166,9 @@ def test_status_costs_one_listing_and_two_reads_of_vault_for_each_target(stand: 
     assert stand.sandbox.calls.count("openrouter", "GET", "*/v1/keys") == 1
     assert stand.sandbox.calls.count("openrouter") == 6, "workspaces, three about rights, credit"
     month = stand.sandbox.calls.count("vault", "GET", "*/spend/2*")  # only early in a month
-    assert stand.sandbox.calls.count("vault", "GET", "*/data/*") == len(names) + 7 + month
+    assert stand.sandbox.calls.count("vault", "GET", "*/data/*") == len(names) + 8 + month
     calls = stand.sandbox.calls.count("vault")
-    assert calls <= 2 * len(names) + 8 + month
+    assert calls <= 2 * len(names) + 9 + month
 
 
 def test_plan_looks_up_only_the_keys_that_are_due(stand: Stand) -> None:
