@@ -20,14 +20,14 @@ from rotator.sandbox.server import Sandbox
 from rotator.services.common import connection
 from tests.compatibility.history import unpack
 from tests.support import tiers
-from tests.support.clock import FIXED_DATE, shift_system_clock
+from tests.support.clock import FIXED_DATE, ShiftedClock, shift_system_clock, skip_sleeps
 from tests.support.documents import assert_documents_declared
 from tests.support.embedded import EmbeddedStand
 from tests.support.expiring_keys import AdvanceClock
 from tests.support.notifications import Receiver
 from tests.support.programs import find_program, path_with
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import ORGANIZATION_ID, ShiftedClock, Stand
+from tests.support.stand import ORGANIZATION_ID, Stand
 
 collect_ignore = ["deployment", "e2e/browser"]
 """These need root and Debian packages. They run only when named, as `make test-deployment` does."""
@@ -249,28 +249,14 @@ def instant_sleep(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     This only affects commands that run in this process (`stand.call`). Do not use it in a test in
     which other threads work concurrently, because their deadlines would pass, too.
     """
-    monotonic = SystemClock.monotonic
-    slept = 0.0
-
-    def sleep(_: SystemClock, seconds: float) -> None:
-        nonlocal slept
-        slept += max(seconds, 0.0)
-        stand.times.shift += timedelta(seconds=max(seconds, 0.0))
-
-    monkeypatch.setattr(SystemClock, "sleep", sleep)
-    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
-    monkeypatch.setattr(SystemClock, "monotonic", lambda clock: monotonic(clock) + slept)
+    skip_sleeps(stand.times, monkeypatch.setattr)
 
 
 @pytest.fixture
 def advance_clock(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> AdvanceClock:
     """Return a function that advances all clocks."""
     monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
-
-    def moved(by: timedelta) -> None:
-        stand.times.shift += by
-
-    return moved
+    return stand.times.advance
 
 
 @pytest.fixture

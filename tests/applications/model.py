@@ -6,7 +6,6 @@ Everything goes through the command line, the files and the simulated OpenRouter
 from __future__ import annotations
 
 import json
-import logging
 import re
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, chdir, contextmanager, suppress
@@ -17,12 +16,13 @@ from math import ceil
 from pathlib import Path
 from unittest.mock import patch
 
-from click.testing import CliRunner, Result
+import pytest
+from click.testing import Result
 
-from rotator.adapters.clock import SystemClock
-from rotator.cli.app import cli
 from rotator.sandbox.openrouter import ApiError, key_hash
 from rotator.sandbox.server import Sandbox
+from tests.support.clock import ShiftedClock, skip_sleeps
+from tests.support.command_line import run_cli
 
 START = datetime(2027, 1, 4, 10, tzinfo=UTC)
 
@@ -122,7 +122,7 @@ class Application:
 class Machine:
     """A home directory with rotator's default configuration, and a clock that can be advanced."""
 
-    def __init__(self, home: Path, sandbox: Sandbox, clock: Clock) -> None:
+    def __init__(self, home: Path, sandbox: Sandbox, clock: ShiftedClock) -> None:
         self.home = home
         self.sandbox = sandbox
         self.account = sandbox.account
@@ -146,7 +146,7 @@ class Machine:
             # Without a configuration, `leaked` would use the real provider's address.
             words = ["--config", str(self.config), *words]
         with patch("rotator.cli.commands.leaked.command.read_input", given.encode):
-            result = CliRunner().invoke(cli, words, env=environment, catch_exceptions=False)
+            result = run_cli(*words, env=environment, catch_exceptions=False)
         if result.exit_code or arguments[0] not in ("run", "status"):
             output = " ".join(result.output.split())[:600]
             self.note(f"rotator {arguments[0]} -> {result.exit_code}: {output}")
@@ -199,40 +199,13 @@ class Machine:
                 self.account.spend(key_hash(key), round(days * _DAILY_SPENDING, 2))
 
 
-class Clock:
-    """The time of rotator and of the sandbox. It runs, and rotator's sleeps advance it."""
-
-    def __init__(self) -> None:
-        self._shift = START - datetime.now(UTC)
-        self.slept = 0.0
-
-    def __call__(self) -> datetime:
-        return datetime.now(UTC) + self._shift
-
-    def advance(self, duration: timedelta) -> None:
-        self._shift += duration
-
-    def sleep(self, seconds: float) -> None:
-        self.slept += max(seconds, 0.0)
-        self.advance(timedelta(seconds=max(seconds, 0.0)))
-
-
 @contextmanager
 def open_machine(home: Path, seed: int) -> Iterator[Machine]:
     """Start a sandbox, and put rotator on its clock."""
-    clock = Clock()
-    monotonic = SystemClock.monotonic
-    root = logging.getLogger()
+    clock = ShiftedClock()
+    clock.advance(START - clock())
     with ExitStack() as stack:
         sandbox = stack.enter_context(Sandbox(with_vault=False, now=clock, seed=seed))
         stack.enter_context(chdir(home))
-        stack.enter_context(patch.object(root, "handlers", root.handlers[:]))
-        stack.enter_context(
-            patch.multiple(
-                SystemClock,
-                now=lambda _: clock(),
-                sleep=lambda _, seconds: clock.sleep(seconds),
-                monotonic=lambda self: monotonic(self) + clock.slept,
-            )
-        )
+        skip_sleeps(clock, stack.enter_context(pytest.MonkeyPatch.context()).setattr)
         yield Machine(home, sandbox, clock)

@@ -10,12 +10,11 @@ from datetime import timedelta
 from random import Random
 
 import pytest
-from click.testing import CliRunner
 
-from rotator.cli.app import cli
 from rotator.config import load
 from rotator.sandbox.openrouter import key_hash
 from tests.applications.model import RESTART, Application, Setup, Target, Traffic, open_machine
+from tests.support.command_line import run_cli
 from tests.support.loopback import Receiver
 from tests.support.schedulers import FakeMachine
 from tests.support.tiers import FULL
@@ -123,7 +122,7 @@ def hold(user):
 def destination(user):
     scheme = "form" if "json" in user.destinations else "json"
     command = ["--config", str(user.machine.config), "notify", "add", "--yes"]
-    result = CliRunner().invoke(cli, command, input=user.receiver.url(scheme))
+    result = run_cli(*command, stdin=user.receiver.url(scheme))
     assert result.exit_code == 0, result.output
     user.destinations.append(scheme)
     yield

@@ -35,8 +35,9 @@ from rotator.web.metrics import METRIC_DEFINITIONS
 from tests.compatibility.signatures import exports
 from tests.compatibility.stored_fields import full_documents
 from tests.integration.daemon.http_server import ended, http_get, running, table
+from tests.support.clock import ShiftedClock
 from tests.support.paths import ROOT
-from tests.support.stand import ShiftedClock, Stand
+from tests.support.stand import Stand
 from tests.unit.core import builders
 
 OPEN_LABELS = {"group", "target", "version"}

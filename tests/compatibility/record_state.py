@@ -25,9 +25,10 @@ from tests.compatibility.stored_state import (
     fixtures_of,
     install_embedded_store,
 )
+from tests.support.clock import ShiftedClock
 from tests.support.embedded import EmbeddedStand
 from tests.support.paths import ROOT
-from tests.support.stand import ShiftedClock, Stand, eventually
+from tests.support.stand import Stand, eventually
 from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
 STATE = "rotator/"

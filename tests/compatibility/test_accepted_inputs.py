@@ -11,15 +11,14 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
-from rotator.cli.app import cli
 from rotator.services.csv_import.reader import parse_customer_file
 from rotator.services.csv_import.workflow import resolve_ids
+from tests.support.command_line import run_cli
 from tests.support.customers import GROUP
 from tests.support.embedded import EmbeddedStand
 from tests.support.paths import ROOT
-from tests.support.stand import CALM, Stand, preserve_logging
+from tests.support.stand import CALM, Stand
 
 DESCRIPTIVE_COLUMNS = {
     "12": (
@@ -107,8 +106,7 @@ def test_a_customer_is_not_taken_for_a_sum_row(text: str) -> None:
     ids=["journalctl", "log", "blank", "long line"],
 )
 def test_a_recording_of_a_period_without_events_passes_with_a_warning(log: str) -> None:
-    with preserve_logging():
-        result = CliRunner().invoke(cli, ["audit", "verify", "--recording", "-"], log)
+    result = run_cli("audit", "verify", "--recording", "-", stdin=log)
     assert result.exit_code == 0, result.output
     assert "nothing was verified" in result.stderr
 

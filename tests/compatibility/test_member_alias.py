@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import click
-from click.testing import CliRunner
 
 from rotator.cli.app import cli
+from tests.support.command_line import run_cli as run
 from tests.support.customers import GROUP
 from tests.support.stand import Stand
-
-
-def run(*words):
-    return CliRunner().invoke(cli, words, prog_name="rotator")
 
 
 def test_member_is_the_same_command_as_customer():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
@@ -18,24 +18,9 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
 from tests.contract.key_issuer_contract import KeyIssuerBench, KeyIssuerContract
+from tests.support.clock import ManualClock
 
 WRITES = ("POST", "PATCH", "DELETE")
-
-
-@dataclass(slots=True)
-class ManualClock:
-    """A clock that moves only when a test moves it."""
-
-    time: datetime = datetime(2026, 3, 4, 12, 0, tzinfo=UTC)
-
-    def now(self) -> datetime:
-        return self.time
-
-    def monotonic(self) -> float:
-        return self.time.timestamp()
-
-    def sleep(self, seconds: float) -> None:
-        self.time += timedelta(seconds=seconds)
 
 
 @dataclass(slots=True)
@@ -49,7 +34,7 @@ class SandboxBench:
         return self.clock.time
 
     def advance(self, span: timedelta) -> None:
-        self.clock.time += span
+        self.clock.advance(seconds=span.total_seconds())
 
     def workspace(self) -> str:
         return self.sandbox.account.add_workspace("Contract", "contract")
@@ -122,7 +107,7 @@ class SandboxBench:
 class TestTheAdapterOnTheSandbox(KeyIssuerContract):
     @pytest.fixture
     def bench(self) -> Iterator[KeyIssuerBench]:
-        clock = ManualClock()
+        clock = ManualClock(may_sleep=True)
         with Sandbox(with_vault=False, now=clock.now, organization_id="org") as sandbox:
             settings = OpenRouterSettings(
                 base_url=sandbox.openrouter_url,

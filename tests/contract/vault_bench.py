@@ -13,19 +13,12 @@ from urllib.parse import urlsplit
 
 import hvac
 
-from rotator.adapters.clock import SystemClock
 from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.secret import Secret
+from tests.support.clock import ManualClock
 
 STATE = "secret/rotator/contract"
-
-
-class SleeplessClock(SystemClock):
-    """Skips the wait for a lagging standby after a test has deleted a secret."""
-
-    def sleep(self, seconds: float) -> None:
-        pass
 
 
 class Relay(ThreadingHTTPServer):
@@ -166,7 +159,9 @@ def relayed(address: str, token: str) -> Iterator[tuple[VaultClient, hvac.Client
         serving = threading.Thread(target=relay.serve_forever, kwargs={"poll_interval": 0.01})
         serving.start()
         client = VaultClient(
-            VaultSettings(relay.address), TokenLogin(lambda: Secret(token)), SleeplessClock()
+            VaultSettings(relay.address),
+            TokenLogin(lambda: Secret(token)),
+            ManualClock(may_sleep=True),
         )
         hvac_client = hvac.Client(url=address, token=token)
         try:

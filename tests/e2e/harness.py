@@ -17,13 +17,11 @@ from pathlib import Path
 from typing import Any, Protocol, Self, TypeVar
 from urllib.parse import urlsplit
 
-from click.testing import CliRunner
-
 from rotator.adapters.audit.verify import read_lines, verify_audit_trail
-from rotator.cli.app import cli
 from rotator.core.keys.marker import KeyMarker, parse_marker
 from rotator.sandbox.consumers import ConsumerTarget
 from tests.e2e.proxy import IDLE_SECONDS, digest
+from tests.support.command_line import run_cli
 from tests.support.forkserver import ForkedCommand, can_fork
 
 T = TypeVar("T")
@@ -502,7 +500,7 @@ class Installation:
 def verify_audit_files(files: Iterable[Path], heads: Iterable[str] = ()) -> CommandResult:
     """Run ``rotator audit verify`` on audit files, in this process because that is faster."""
     head_options = [argument for head in heads for argument in ("--head", head)]
-    result = CliRunner().invoke(cli, ["audit", "verify", "--json", *head_options, *map(str, files)])
+    result = run_cli("audit", "verify", "--json", *head_options, *files)
     return CommandResult(result.exit_code, result.stdout, result.stderr)
 
 

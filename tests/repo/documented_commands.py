@@ -6,11 +6,11 @@ import os
 import re
 import shlex
 
-from click.testing import CliRunner, Result
+from click.testing import Result
 
-from rotator.cli.app import cli
+from tests.support.command_line import run_cli
 from tests.support.paths import ROOT
-from tests.support.stand import Stand, preserve_logging
+from tests.support.stand import Stand
 
 APPLICATION_COMMANDS = re.findall(
     r"^\|.*?\| `(rotator add [^`]+)`",
@@ -31,10 +31,7 @@ def run(stand: Stand, line: str, *, given: str = "", code: int = 0, **placeholde
     assert all(word.startswith(str(stand.folder)) for word in words if word.startswith(("/", "~")))
     if "--key-file" in words:  # the command ignores the configuration, and so the sandbox's address
         words += ["--base-url", stand.sandbox.openrouter_url]
-    with preserve_logging():
-        result = CliRunner().invoke(
-            cli, ["--config", str(stand.path), *words], input=given, prog_name="rotator"
-        )
+    result = run_cli("--config", stand.path, *words, stdin=given)
     assert result.exit_code == code, (line, result.output)
     return result
 

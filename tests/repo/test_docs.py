@@ -15,16 +15,17 @@ from typing import NamedTuple
 import click
 import hvac
 import pytest
-from click.testing import CliRunner
 
 from rotator.cli import __path__ as cli_path
 from rotator.cli.app import cli
 from rotator.config import load
 from rotator.sandbox.server import Sandbox
+from tests.support.clock import ShiftedClock
+from tests.support.command_line import run_cli
 from tests.support.markdown import FENCE, SPAN, prose
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import QUICK, ShiftedClock, Stand, eventually
+from tests.support.stand import QUICK, Stand, eventually
 
 PAGES = sorted(
     [*ROOT.glob("*.md"), *(path for name in ("docs", "contributing", "deploy", "tests") for path in (ROOT / name).glob("*.md"))]
@@ -244,7 +245,7 @@ def test_the_policy_on_the_security_page_is_what_vault_policy_prints(
     config = tmp_path / "config.toml"
     ((_, small),) = [sample for sample in samples("toml") if sample[0] == "docs/configuration.md"]
     config.write_text(small, encoding="utf-8")
-    result = CliRunner().invoke(cli, ["--config", str(config), "vault-policy"])
+    result = run_cli("--config", config, "vault-policy")
     first, _, printed = result.stdout.partition("\n")
     assert first.startswith("# ")
     assert printed == policy

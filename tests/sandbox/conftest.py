@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
 
 import pytest
 from openrouter import OpenRouter
@@ -12,19 +11,7 @@ from rotator.sandbox.server import Sandbox
 from tests.sandbox.caller import Caller
 from tests.sandbox.published import ValidatingClient
 from tests.sandbox.sdk import client
-
-
-class ManualClock:
-    """A clock that moves only when a test moves it."""
-
-    def __init__(self) -> None:
-        self.time = datetime(2026, 3, 4, 12, 0, tzinfo=UTC)  # a Wednesday
-
-    def __call__(self) -> datetime:
-        return self.time
-
-    def advance(self, **span: float) -> None:
-        self.time += timedelta(**span)
+from tests.support.clock import ManualClock
 
 
 @pytest.fixture

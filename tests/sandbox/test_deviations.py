@@ -12,7 +12,7 @@ import pytest
 from rotator.sandbox.openrouter import ApiError, Deviations, key_hash
 from rotator.sandbox.server import Sandbox
 from tests.sandbox.caller import Caller, error_status
-from tests.sandbox.conftest import ManualClock
+from tests.support.clock import ManualClock
 
 Probe = Callable[[Caller, ManualClock], Any]
 """Observes one behavior of a new account."""

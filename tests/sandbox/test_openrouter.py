@@ -9,7 +9,7 @@ import pytest
 
 from rotator.sandbox.openrouter import ApiError, Budget
 from tests.sandbox.caller import Caller, error_status
-from tests.sandbox.conftest import ManualClock
+from tests.support.clock import ManualClock
 
 
 def test_the_plaintext_is_in_no_later_response_and_nowhere_in_the_account(caller: Caller) -> None:

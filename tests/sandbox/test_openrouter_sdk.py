@@ -11,9 +11,9 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import ALLOWLIST_FIELDS, Budget
 from rotator.sandbox.openrouter.requests import KeyChange, NewKey
 from rotator.sandbox.server import Sandbox
-from tests.sandbox.conftest import ManualClock
 from tests.sandbox.published import ValidatingClient
 from tests.sandbox.sdk import client, listed_keys
+from tests.support.clock import ManualClock
 
 # The SDK warns about deprecated fields when it parses a response that contains them.
 pytestmark = pytest.mark.filterwarnings("ignore:.*DEPRECATED:DeprecationWarning")

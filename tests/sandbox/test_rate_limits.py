@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
-from tests.sandbox.conftest import ManualClock
+from tests.support.clock import ManualClock
 
 UNKNOWN_KEY_PATH = f"/keys/{'ab' * 32}"
 

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from rotator.sandbox.server import Sandbox
-from tests.sandbox.conftest import ManualClock
+from tests.support.clock import ManualClock
 
 
 def call(url: str, method: str, path: str, body: Any = None) -> tuple[int, Any]:

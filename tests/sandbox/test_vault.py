@@ -24,7 +24,7 @@ from rotator.sandbox.vault import (
     SimulatedVault,
     VaultError,
 )
-from tests.sandbox.conftest import ManualClock
+from tests.support.clock import ManualClock
 from tests.support.programs import find_program
 from tests.support.servers.vault_cluster import VaultCluster
 from tests.support.servers.vault_server import VaultServer

@@ -52,7 +52,8 @@ from tests.simulation.ports import (
     VaultView,
 )
 from tests.simulation.scenario import Injection, Scenario
-from tests.simulation.scheduler import Scheduler, SkewedClock
+from tests.simulation.scheduler import Scheduler
+from tests.support.clock import SkewedClock
 from tests.support.fakes.applications import FakeApplications
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Kind, ProcessDeath

@@ -44,6 +44,12 @@ class Scheduler:
         """Return the true time."""
         return self._now
 
+    def monotonic(self) -> float:
+        return self.elapsed
+
+    def sleep(self, seconds: float) -> None:
+        self.wait(max(seconds, 0.0))
+
     def spawn(self, run: Callable[[], None]) -> greenlet:
         """Return a greenlet that starts when it is first scheduled. `shutdown` terminates it."""
         new = greenlet(run, self._main)  # its creator may have exited by the time it ends
@@ -109,20 +115,3 @@ class Scheduler:
     def _set_time(self, elapsed: float) -> None:
         self.elapsed = elapsed
         self._now = self.start + timedelta(seconds=elapsed)
-
-
-class SkewedClock:
-    """Implements `rotator.ports.Clock` for one machine, whose wall clock may be wrong."""
-
-    def __init__(self, scheduler: Scheduler) -> None:
-        self._scheduler = scheduler
-        self.skew = timedelta()
-
-    def now(self) -> datetime:
-        return self._scheduler.now() + self.skew
-
-    def monotonic(self) -> float:
-        return self._scheduler.elapsed
-
-    def sleep(self, seconds: float) -> None:
-        self._scheduler.wait(max(seconds, 0.0))

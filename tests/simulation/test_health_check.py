@@ -8,8 +8,7 @@ simulation runs, regardless of what is in progress.
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -25,6 +24,7 @@ from rotator.services.health_check.served_keys import check_served_keys
 from rotator.services.status.observation import check_targets
 from tests.simulation.run import INSTALLATION, Simulation
 from tests.simulation.scenario import generate_scenario
+from tests.support.clock import ManualClock
 from tests.support.fakes.audit import FakeAudit
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.issuer import FakeIssuer
@@ -40,25 +40,9 @@ CHECKS_PER_RUN = 10
 CONFIG = parse(f"{MINIMAL}[daemon]\nworkers = 1\n".encode(), Path("config.toml"))
 
 
-@dataclass
-class FrozenClock:
-    """A clock that stands still during a check."""
-
-    at: datetime
-
-    def now(self) -> datetime:
-        return self.at
-
-    def monotonic(self) -> float:
-        return 1e6
-
-    def sleep(self, seconds: float) -> None:
-        raise AssertionError(f"nobody waits for {seconds} s who only looks")
-
-
 def read_only_context(sim: Simulation) -> Context:
     """Return the context of a read-only command, which the injected faults do not affect."""
-    clock = FrozenClock(sim.scheduler.now())
+    clock = ManualClock(sim.scheduler.now(), seconds=1e6)
     faults = Faults(clock.now, clock.sleep)
     return Context(
         clock=clock,

@@ -12,9 +12,10 @@ from types import ModuleType
 import hvac
 
 from rotator.sandbox.server import Sandbox
+from tests.support.clock import ShiftedClock
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import QUICK, ShiftedClock, Stand, eventually
+from tests.support.stand import QUICK, Stand, eventually
 from tests.support.tiers import FULL
 
 EXAMPLES = ROOT / "examples"

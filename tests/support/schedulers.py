@@ -17,13 +17,11 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from click.testing import CliRunner
 
 from rotator.adapters.scheduler import system
 from rotator.adapters.scheduler.model import Host
-from rotator.cli.app import cli
 from rotator.services.schedule import install, lookup
-from tests.support.stand import preserve_logging
+from tests.support.command_line import run_cli
 
 PROGRAM = "/opt/tools/rotator"
 
@@ -106,8 +104,8 @@ class FakeMachine:
         """Run rotator with none of the test's variables, and return both of its streams."""
         assert words[0] == self.program.command[0]
         variables = environment or {"HOME": str(self.home), "PATH": "/usr/bin:/bin"}
-        with preserve_logging(), mock.patch.dict(os.environ, variables, clear=True):
-            return CliRunner().invoke(cli, words[1:], prog_name="rotator").output
+        with mock.patch.dict(os.environ, variables, clear=True):
+            return run_cli(*words[1:]).output
 
     def _crontab(self, argument: str, stdin: bytes) -> Response:
         if argument == "-":

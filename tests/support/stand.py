@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import hashlib
 import json
-import logging
 import os
 import re
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from click.testing import CliRunner, Result
+from click.testing import Result
 
-from rotator.cli.app import cli
 from rotator.config import Config, load
 from rotator.sandbox.server import Sandbox
+from tests.support.clock import ShiftedClock
+from tests.support.command_line import run_cli
 from tests.support.forkserver import ForkedCommand, Process, can_fork
 from tests.support.json_lines import parse_complete_lines
 from tests.support.paths import EXECUTABLE
@@ -89,19 +87,6 @@ grace = "10ms"
 drain = { quiet_for = "10ms", deadline = "10ms", then = "keep" }
 """
 """A policy under which an old key reaches its drain deadline almost immediately, and is blocked."""
-
-
-class ShiftedClock:
-    """The sandbox's clock: the system time plus an adjustable `shift`."""
-
-    offset = timedelta()
-    """What the `fixed_date` fixture adds to both this clock and rotator's."""
-
-    def __init__(self) -> None:
-        self.shift = timedelta()
-
-    def __call__(self) -> datetime:
-        return datetime.now(UTC) + self.offset + self.shift
 
 
 class Stand:
@@ -173,14 +158,9 @@ class Stand:
 
     def call(self, *arguments: str, stdin: str | None = None, **environment: str) -> Result:
         """Run a command in this process."""
-        with preserve_logging():
-            return CliRunner().invoke(
-                cli,
-                ["--config", str(self.path), *arguments],
-                input=stdin,
-                env={**self.environment, **environment},
-                prog_name="rotator",
-            )
+        return run_cli(
+            "--config", self.path, *arguments, stdin=stdin, env={**self.environment, **environment}
+        )
 
     def document(self, *arguments: str, code: int = 0) -> Any:
         """Run a command in this process and return the JSON document that it printed."""
@@ -291,19 +271,6 @@ class Stand:
             for path, versions in self.sandbox.vault.secrets.items()
         }
         return json.dumps([secrets, self.issued()], sort_keys=True, default=str)
-
-
-@contextmanager
-def preserve_logging() -> Iterator[None]:
-    """Restore this process's logging configuration after a command has changed it."""
-    root = logging.getLogger()
-    handlers, level = root.handlers[:], root.level
-    try:
-        yield
-    finally:
-        root.handlers[:] = handlers
-        root.setLevel(level)
-        logging.captureWarnings(capture=False)
 
 
 def eventually(check: Callable[[], Any], what: str, seconds: float = 120.0) -> Any:

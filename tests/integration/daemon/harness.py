@@ -5,10 +5,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import datetime, timedelta
 
-from rotator.adapters.clock import SystemClock
 from rotator.daemon.loop import Daemon
+from rotator.ports import Clock
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.metrics import MetricsCollector
 from rotator.web.overview import OverviewCache
@@ -19,21 +18,8 @@ from tests.support.stand import Stand, eventually
 WATCH_EVERY_SECOND = 'resync = "1h"\nwatch = "1s"'
 
 
-class ShiftedClock(SystemClock):
-    """The system clock plus an offset, `shift`, that a test can increase to skip time."""
-
-    def __init__(self) -> None:
-        self.shift = timedelta()
-
-    def now(self) -> datetime:
-        return super().now() + self.shift
-
-    def monotonic(self) -> float:
-        return super().monotonic() + self.shift.total_seconds()
-
-
 @contextmanager
-def running(stand: Stand, clock: SystemClock | None = None) -> Iterator[Daemon]:
+def running(stand: Stand, clock: Clock | None = None) -> Iterator[Daemon]:
     """Start a daemon, and shut it down gracefully on exit."""
     stop = threading.Event()
     runtime = create_runtime(stand.config(), mode="run", stopping=stop.is_set, clock=clock)
@@ -84,13 +70,3 @@ def wait_until_idle(daemon, since):
         return finished and not daemon.is_changing()
 
     eventually(is_idle, "the daemon has reconciled every target")
-
-
-class SettableClock(SystemClock):
-    """The system clock, with a wall time that a test can shift by setting `step`."""
-
-    def __init__(self) -> None:
-        self.step = timedelta()
-
-    def now(self) -> datetime:
-        return super().now() + self.step

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import pytest
 
@@ -15,19 +15,7 @@ from rotator.daemon.controller.watchdog import (
     track_port_calls,
 )
 from rotator.daemon.jobs import BackgroundJob
-
-
-class ManualClock(SystemClock):
-    """A clock that advances only when a test sets `seconds`."""
-
-    def __init__(self) -> None:
-        self.seconds = 100.0
-
-    def monotonic(self) -> float:
-        return self.seconds
-
-    def now(self) -> datetime:
-        return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=self.seconds)
+from tests.support.clock import ManualClock
 
 
 def lateness(clock: ManualClock, progress: ActivityTracker) -> list[bool]:
@@ -43,7 +31,7 @@ class Port:
         self.late: list[bool] = []
 
     def ask(self, seconds: float) -> str:
-        self.clock.seconds += seconds
+        self.clock.advance(seconds=seconds)
         self.late += lateness(self.clock, self.progress)
         return "answer"
 
@@ -64,7 +52,7 @@ def test_a_call_is_late_only_past_its_own_outer_deadline() -> None:
         (between,) = progress.activities()
         assert (between.task, between.call) == ("billing-api", None)
         assert lateness(clock, progress) == [False]
-        clock.seconds += MAX_SECONDS_BETWEEN_CALLS + 1
+        clock.advance(seconds=MAX_SECONDS_BETWEEN_CALLS + 1)
         assert lateness(clock, progress) == [True]
     assert port.late == [False, True]
     assert progress.activities() == ()
@@ -78,7 +66,7 @@ def test_a_job_may_wait_for_hours_but_not_in_one_call() -> None:
     late: list[bool] = []
 
     def work() -> None:
-        clock.seconds += 36000
+        clock.advance(seconds=36000)
         late.extend(lateness(clock, progress))
         track_port_calls(port, "vault", progress, lambda _: 30.0).ask(31.0)
 

@@ -19,13 +19,8 @@ from rotator.daemon.controller.timers import TimerScheduler
 from rotator.daemon.loop import Daemon
 from rotator.engine.reconcile import ReconcileReport
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import (
-    SettableClock,
-    ShiftedClock,
-    running,
-    wait_until_reconciled,
-    wait_until_resynced,
-)
+from tests.integration.daemon.harness import running, wait_until_reconciled, wait_until_resynced
+from tests.support.clock import ShiftedClock, SkewedClock
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
 EVERY_SECOND = """\
@@ -214,12 +209,12 @@ def test_one_targets_failure_does_not_block_other_targets(stand: Stand) -> None:
 def test_a_failed_target_is_retried_after_its_backoff(stand: Stand) -> None:
     fault = Fault(kind=FaultKind.RATE_LIMIT, api="vault", path="*/apps/*", count=2, retry_after=6)
     stand.sandbox.faults.add(fault)
-    clock = SettableClock()
+    clock = SkewedClock()
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "billing-api")
         failure = daemon.state.registry.reports()["billing-api"].failure
         assert failure is not None
-        clock.step = timedelta(seconds=70)
+        clock.skew = timedelta(seconds=70)
         eventually(
             lambda: daemon.state.registry.reports()["billing-api"].failure is None,
             "it was tried again",
@@ -232,13 +227,13 @@ def test_a_clock_step_triggers_a_reconcile_of_every_target(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     stand.write(["a", "b"], policy=CALM)
-    clock = SettableClock()
+    clock = SkewedClock()
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "a", "b")
         before = {
             name: report.finished_at for name, report in daemon.state.registry.reports().items()
         }
-        clock.step = timedelta(seconds=-30)
+        clock.skew = timedelta(seconds=-30)
         eventually(
             lambda: all(
                 daemon.state.registry.reports()[name].finished_at != at
@@ -315,12 +310,12 @@ def test_the_daemon_waits_for_an_unavailable_openrouter_at_startup_and_then_crea
 ) -> None:
     stand.install()
     stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, api="openrouter", count=None))
-    clock = SettableClock()
+    clock = SkewedClock()
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "billing-api")
         assert stand.issued() == {}
         stand.sandbox.faults.clear()
-        clock.step = timedelta(seconds=70)
+        clock.skew = timedelta(seconds=70)
         eventually(stand.issued, "the first key is made", 60)
 
 
@@ -372,7 +367,7 @@ def test_a_rejected_management_key_stops_changes_until_it_is_accepted_again(
     key = stand.folder / "management-key"
     key.write_text("sk-or-mgmt-wrong\n")
     stand.write(management_key=f'{{ file = "{key}" }}', daemon=FREQUENT_WATCH)
-    clock = SettableClock()
+    clock = SkewedClock()
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "billing-api")
 
@@ -386,7 +381,7 @@ def test_a_rejected_management_key_stops_changes_until_it_is_accepted_again(
         assert stand.issued() == {}
         key.write_text(stand.sandbox.management_key)
         eventually(lambda: "accepts the management key again" in caplog.text, "it is accepted")
-        clock.step = timedelta(seconds=70)
+        clock.skew = timedelta(seconds=70)
         eventually(stand.issued, "the first key is made", 60)
 
 

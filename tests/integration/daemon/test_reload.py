@@ -13,13 +13,12 @@ from rotator.daemon.loop import Daemon
 from rotator.engine.context import Context
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import (
-    SettableClock,
-    ShiftedClock,
     running,
     wait_until_reconciled,
     wait_until_resynced,
     wait_until_rotated,
 )
+from tests.support.clock import ShiftedClock, SkewedClock
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
 SLOW = 'every = "30d"\ngrace = "2s"\nquarantine = "10ms"\ndrain = { quiet_for = "10ms", deadline = "1d", then = "keep", evidence = "usage" }'
@@ -240,14 +239,14 @@ def test_a_target_renamed_during_a_reconcile_is_not_blocked_by_its_former_name(
     stand: Stand,
 ) -> None:
     stand.write(["a"], policy=CALM)
-    clock = SettableClock()
+    clock = SkewedClock()
     with running(stand, clock) as daemon:
         wait_until_resynced(daemon)
         before = stand.served("a")
         slow = stand.sandbox.faults.add(
             Fault(kind=FaultKind.LATENCY, api="vault", path="*/metadata/apps/a", seconds=600)
         )
-        clock.step = timedelta(seconds=30)  # Every target is reconciled again.
+        clock.skew = timedelta(seconds=30)  # Every target is reconciled again.
         eventually(lambda: stand.sandbox.faults.hits(slow), "a pass of the old name is under way")
         stand.path.write_text(stand.path.read_text().replace('name = "a"', 'name = "b"'))
         daemon.reload()
@@ -282,8 +281,8 @@ def test_a_request_to_rotate_everything_rotates_each_target_once(stand: Stand) -
 
 def test_setting_the_clock_back_after_rotate_all_causes_no_repeated_rotations(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
-    clock = SettableClock()
-    clock.step = timedelta(minutes=4)
+    clock = SkewedClock()
+    clock.skew = timedelta(minutes=4)
     with running(stand, clock) as daemon:
         wait_until_resynced(daemon)
         slow = stand.sandbox.faults.add(
@@ -291,7 +290,7 @@ def test_setting_the_clock_back_after_rotate_all_causes_no_repeated_rotations(st
         )
         daemon.rotate_all()
         eventually(lambda: stand.sandbox.faults.hits(slow), "its turn has begun")
-        clock.step = timedelta()
+        clock.skew = timedelta()
         stand.sandbox.faults.clear()
         wait_until_rotated(daemon)
         assert len(stand.issued()) == 2
@@ -299,14 +298,14 @@ def test_setting_the_clock_back_after_rotate_all_causes_no_repeated_rotations(st
 
 def test_rotate_all_during_a_reconcile_is_executed_after_it(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
-    clock = SettableClock()
+    clock = SkewedClock()
     with running(stand, clock) as daemon:
         wait_until_resynced(daemon)
         before = stand.served("a")
         slow = stand.sandbox.faults.add(
             Fault(kind=FaultKind.LATENCY, api="vault", path="*/metadata/apps/a", seconds=600)
         )
-        clock.step = timedelta(seconds=30)  # Every target is reconciled again.
+        clock.skew = timedelta(seconds=30)  # Every target is reconciled again.
         eventually(lambda: stand.sandbox.faults.hits(slow), "a pass is under way")
         daemon.rotate_all()
         assert len(daemon.state.registry.pending_requests()) == 1

@@ -22,11 +22,11 @@ from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
 from tests.integration.daemon.harness import (
     WATCH_EVERY_SECOND,
-    ShiftedClock,
     running,
     wait_until_resynced,
     wait_until_rotated,
 )
+from tests.support.clock import ShiftedClock
 from tests.support.notifications import Receiver
 from tests.support.stand import DUE, Stand, eventually
 from tests.unit.core.builders import DAY, NOW

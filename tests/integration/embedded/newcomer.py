@@ -6,11 +6,10 @@ import hashlib
 from datetime import timedelta
 
 import pytest
-from click.testing import CliRunner
 
-from rotator.cli.app import cli
 from rotator.env_file import parse_env_file
-from tests.support.stand import FIELD, preserve_logging
+from tests.support.command_line import run_cli
+from tests.support.stand import FIELD
 
 
 class User:
@@ -31,8 +30,7 @@ class User:
 
     def run(self, *arguments, code=0, given=None, **environment):
         """Run a command, check its exit code, and return its output on one line."""
-        with preserve_logging():
-            result = CliRunner().invoke(cli, arguments, given, environment, prog_name="rotator")
+        result = run_cli(*arguments, stdin=given, env=environment)
         assert result.exit_code == code, (result.output, result.exception)
         assert self.key not in result.output
         return " ".join(result.output.split())

@@ -50,6 +50,7 @@ from rotator.ports import MintedKey, WrittenVersion
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.openrouter.changing_account import Account, hash_of
 from tests.integration.adapters.openrouter.raw_server import RawServer, truncated
+from tests.support.clock import SkewedClock
 from tests.support.fakes.applications import RESTART
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Kind, nth
@@ -388,30 +389,13 @@ def unmanaged_key(name: str) -> Callable[[], None]:
     return named(f"an unmanaged key named {name}", scenario)
 
 
-@dataclass
-class OffsetClock:
-    """A process's wall clock, which is `ahead` of the true time by an adjustable offset."""
-
-    true: FakeClock
-    ahead: timedelta = timedelta()
-
-    def now(self) -> datetime:
-        return self.true.now() + self.ahead
-
-    def monotonic(self) -> float:
-        return self.true.monotonic()
-
-    def sleep(self, seconds: float) -> None:
-        self.true.sleep(seconds)
-
-
 def the_clock_jumps_after_a_rotation() -> None:
     """The local clock jumps four minutes ahead, too little to be reported as clock skew."""
     harness = EngineHarness()
-    clock = OffsetClock(harness.clock)
+    clock = SkewedClock(harness.clock)
     harness.process.context = replace(harness.context, clock=clock)
     harness.run_for(12 * HOUR + timedelta(minutes=5))
-    clock.ahead = timedelta(minutes=4)
+    clock.skew = timedelta(minutes=4)
     for _ in range(60):
         harness.run_for(timedelta(minutes=1))
     harness.run_for(9 * HOUR)

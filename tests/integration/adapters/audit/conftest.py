@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rotator.adapters.audit import FileAuditTrail
-from tests.integration.adapters.audit.samples import TickingClock
+from tests.support.clock import TickingClock
 
 
 @pytest.fixture

@@ -45,28 +45,11 @@ from rotator.events import (
     TargetSpending,
     TornLineSealed,
 )
+from tests.support.clock import TickingClock
 
-START = datetime(2026, 8, 24, 3, 0, tzinfo=UTC)
+START = TickingClock().time
 OLD = "1f" * 32
 NEW = "a0" * 32
-
-
-class TickingClock:
-    """A clock that advances one second per `now()` call. `sleep()` advances monotonic time."""
-
-    def __init__(self, now: datetime = START) -> None:
-        self.time = now
-        self.elapsed = 0.0
-
-    def now(self) -> datetime:
-        self.time += timedelta(seconds=1)
-        return self.time
-
-    def monotonic(self) -> float:
-        return self.elapsed
-
-    def sleep(self, seconds: float) -> None:
-        self.elapsed += seconds
 
 
 def intent(op: str = "c1/disable", key_hash: str | None = OLD) -> KeyDisable:

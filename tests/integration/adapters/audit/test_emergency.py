@@ -14,13 +14,13 @@ from rotator.errors import AuditUnavailableError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from tests.integration.adapters.audit.full_disk import file_size_limit
 from tests.integration.adapters.audit.samples import (
-    TickingClock,
     attention_event,
     finding_kinds,
     intent,
     outcome,
     verify_contents,
 )
+from tests.support.clock import TickingClock
 
 
 class BrokenPipe(io.BytesIO):

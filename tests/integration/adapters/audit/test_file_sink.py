@@ -34,7 +34,6 @@ from tests.integration.adapters.audit.full_disk import file_size_limit
 from tests.integration.adapters.audit.samples import (
     HISTORY,
     START,
-    TickingClock,
     attention_event,
     encode_trail,
     finding_kinds,
@@ -44,6 +43,7 @@ from tests.integration.adapters.audit.samples import (
     verify_contents,
     verify_paths,
 )
+from tests.support.clock import TickingClock
 from tests.support.stand import eventually
 
 

@@ -19,7 +19,6 @@ from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.ports import AuditSink
 from tests.integration.adapters.audit.samples import (
     HISTORY,
-    TickingClock,
     attention_event,
     encode_trail,
     finding_kinds,
@@ -27,6 +26,7 @@ from tests.integration.adapters.audit.samples import (
     lines_of,
     verify_contents,
 )
+from tests.support.clock import TickingClock
 
 
 class LimitedStream(io.BytesIO):

@@ -20,7 +20,6 @@ from rotator.events import EVENT_TYPES, Event, Result
 from tests.integration.adapters.audit.samples import (
     HISTORY,
     START,
-    TickingClock,
     append_after,
     attention_event,
     encode_trail,
@@ -33,6 +32,7 @@ from tests.integration.adapters.audit.samples import (
     verify_contents,
     verify_paths,
 )
+from tests.support.clock import TickingClock
 
 VALID = encode_trail()
 LINES = lines_of(VALID)

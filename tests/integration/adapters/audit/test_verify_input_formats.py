@@ -9,15 +9,14 @@ import lzma
 from collections.abc import Callable
 
 import pytest
-from click.testing import CliRunner
 
-from rotator.cli.app import cli
 from tests.integration.adapters.audit.samples import (
     HISTORY,
     attention_event,
     encode_trail,
     lines_of,
 )
+from tests.support.command_line import run_cli
 
 INTACT = encode_trail().decode()
 LINES = INTACT.splitlines()
@@ -26,7 +25,7 @@ TIME = "2026-08-24T03:00:00.123456789Z"
 
 
 def verify(data: bytes | str, *options: str) -> dict:
-    result = CliRunner().invoke(cli, ["audit", "verify", "--json", *options, "-"], input=data)
+    result = run_cli("audit", "verify", "--json", *options, "-", stdin=data)
     report = json.loads(result.stdout)
     assert result.exit_code == (0 if report["ok"] else 1)
     return report
@@ -139,7 +138,7 @@ def test_a_blank_last_line_is_not_blamed_on_a_crash() -> None:
 
 
 def test_empty_input_passes_with_a_warning() -> None:
-    result = CliRunner().invoke(cli, ["audit", "verify", "-"], input=b"")
+    result = run_cli("audit", "verify", "-", stdin=b"")
     assert result.exit_code == 0
     assert "nothing was verified" in result.stderr
 

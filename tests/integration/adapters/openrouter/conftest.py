@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -15,29 +14,12 @@ import pytest
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.secret import Secret
 from tests.integration.adapters.openrouter.raw_server import RawServer
+from tests.support.clock import ManualClock
 
 NOW = datetime(2026, 3, 4, 22, 0, tzinfo=UTC)
 MANAGEMENT = "sk-or-mgmt-CANARYmanagementCANARY"
 PLAINTEXT = "sk-or-v1-CANARYplaintextCANARY"
 HASH = hashlib.sha256(PLAINTEXT.encode()).hexdigest()
-
-
-@dataclass(slots=True)
-class FrozenClock:
-    """A clock that moves only when a test sets it. `monotonic()` returns `ticks` in order."""
-
-    time: datetime = NOW
-    ticks: list[float] = field(default_factory=list)
-    sleeps: list[float] = field(default_factory=list)
-
-    def now(self) -> datetime:
-        return self.time
-
-    def monotonic(self) -> float:
-        return self.ticks.pop(0) if self.ticks else 0.0
-
-    def sleep(self, seconds: float) -> None:
-        self.sleeps.append(seconds)
 
 
 def key_json(key_hash: str = HASH, **overrides: Any) -> dict[str, Any]:
@@ -87,15 +69,15 @@ def server() -> Iterator[RawServer]:
 
 
 @pytest.fixture
-def clock() -> FrozenClock:
-    return FrozenClock()
+def clock() -> ManualClock:
+    return ManualClock(NOW, may_sleep=True)
 
 
 IssuerFor = Callable[..., OpenRouterIssuer]
 
 
 @pytest.fixture
-def issuer_for(clock: FrozenClock) -> Iterator[IssuerFor]:
+def issuer_for(clock: ManualClock) -> Iterator[IssuerFor]:
     """Yield a factory for adapters that retry without a delay, and close them afterwards."""
     issuers: list[OpenRouterIssuer] = []
 

@@ -31,7 +31,6 @@ from tests.integration.adapters.openrouter.conftest import (
     HASH,
     MANAGEMENT,
     PLAINTEXT,
-    FrozenClock,
     IssuerFor,
     key_json,
     mock_response,
@@ -42,6 +41,7 @@ from tests.integration.adapters.openrouter.raw_server import (
     send_response,
     truncated,
 )
+from tests.support.clock import ManualClock
 from tests.support.loopback import Reply, hang_up
 
 BASE = "https://openrouter.invalid/api/v1"
@@ -292,7 +292,7 @@ def test_an_unusable_proxy_or_certificate_is_a_configuration_error_without_its_p
     for overrides in unusable:
         with pytest.raises(ConfigurationError) as caught:
             OpenRouterIssuer(
-                OpenRouterSettings(**overrides), lambda: Secret(MANAGEMENT), FrozenClock()
+                OpenRouterSettings(**overrides), lambda: Secret(MANAGEMENT), ManualClock()
             )
         assert_clean(caught.value)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -15,7 +16,7 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from rotator.secret import Secret
-from tests.integration.adapters.openrouter.conftest import HASH, FrozenClock, IssuerFor, key_json
+from tests.integration.adapters.openrouter.conftest import HASH, IssuerFor, key_json
 from tests.integration.adapters.openrouter.raw_server import (
     RawServer,
     error,
@@ -23,6 +24,7 @@ from tests.integration.adapters.openrouter.raw_server import (
     send_response,
     truncated,
 )
+from tests.support.clock import ManualClock
 from tests.support.loopback import Reply, hang_up, head, raw, silence
 
 PATCH, GET, DELETE = f"PATCH /keys/{HASH}", f"GET /keys/{HASH}", f"DELETE /keys/{HASH}"
@@ -225,19 +227,21 @@ def test_a_failure_to_reload_the_management_key_does_not_hide_an_unknown_outcome
 
 
 def test_retries_stop_when_the_timeout_expires(
-    server: RawServer, issuer: OpenRouterIssuer, clock: FrozenClock
+    server: RawServer, issuer: OpenRouterIssuer, clock: ManualClock
 ) -> None:
     server.will(hang_up(), OFF)
-    clock.ticks = [0.0, 10.0]  # The start times of the first and second attempts.
+    # The start times of the first and second attempts.
+    clock.monotonic = partial(next, iter([0.0, 10.0]), 0.0)
     assert issuer.set_disabled(HASH, True).disabled is True
     assert server.calls == [PATCH, GET]
 
 
 def test_a_change_that_times_out_is_followed_by_a_confirming_read(
-    server: RawServer, short_timeout_issuer: OpenRouterIssuer, clock: FrozenClock
+    server: RawServer, short_timeout_issuer: OpenRouterIssuer, clock: ManualClock
 ) -> None:
     server.will(silence())
-    clock.ticks = [0.0, 6.0, 0.0, 6.0]  # Neither call has time left for a retry.
+    # Neither call has time left for a retry.
+    clock.monotonic = partial(next, iter([0.0, 6.0, 0.0, 6.0]), 0.0)
     assert outcome(short_timeout_issuer.delete, HASH) is OutcomeUnknownError
     assert server.wait_for_calls(2) == [DELETE, GET]
 

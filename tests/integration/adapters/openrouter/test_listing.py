@@ -13,12 +13,7 @@ from rotator.adapters.openrouter import OpenRouterIssuer, listing
 from rotator.core.keys.model import IssuedKey, Workspace
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 from tests.integration.adapters.openrouter.changing_account import Account, hash_of
-from tests.integration.adapters.openrouter.conftest import (
-    FrozenClock,
-    IssuerFor,
-    key_json,
-    mock_response,
-)
+from tests.integration.adapters.openrouter.conftest import IssuerFor, key_json, mock_response
 from tests.integration.adapters.openrouter.raw_server import (
     RawServer,
     error,
@@ -26,6 +21,7 @@ from tests.integration.adapters.openrouter.raw_server import (
     send_response,
     truncated,
 )
+from tests.support.clock import ManualClock
 from tests.support.loopback import Reply
 
 BASE = "https://openrouter.invalid/api/v1"
@@ -128,7 +124,7 @@ def test_a_listing_fails_after_too_many_pages() -> None:
 
 
 def test_a_listing_resumes_after_a_429_with_exponential_backoff(
-    issuer_for: IssuerFor, clock: FrozenClock
+    issuer_for: IssuerFor, clock: ManualClock
 ) -> None:
     account, refusals = Account({"": list(range(350))}), [3, 4, 5, 7]
 
@@ -146,7 +142,7 @@ def test_a_listing_resumes_after_a_429_with_exponential_backoff(
 
 @pytest.mark.parametrize("after", [{}, {"retry-after": "600"}])
 def test_a_listing_fails_if_rate_limiting_would_delay_it_too_long(
-    issuer_for: IssuerFor, clock: FrozenClock, after: dict[str, str]
+    issuer_for: IssuerFor, clock: ManualClock, after: dict[str, str]
 ) -> None:
     account = Account({"": list(range(350))})
 

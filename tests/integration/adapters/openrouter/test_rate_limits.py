@@ -9,8 +9,9 @@ import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
 from rotator.errors import TransientError
-from tests.integration.adapters.openrouter.conftest import HASH, NOW, FrozenClock
+from tests.integration.adapters.openrouter.conftest import HASH, NOW
 from tests.integration.adapters.openrouter.raw_server import RawServer, error, page
+from tests.support.clock import ManualClock
 from tests.support.loopback import Reply
 
 IN_A_MINUTE = NOW + timedelta(minutes=1)
@@ -74,7 +75,7 @@ def test_the_retry_delay_is_read_from_every_supported_location(
 
 
 def test_a_daily_quota_met_just_before_midnight_ends_at_midnight(
-    server: RawServer, issuer: OpenRouterIssuer, clock: FrozenClock
+    server: RawServer, issuer: OpenRouterIssuer, clock: ManualClock
 ) -> None:
     clock.time = datetime(2026, 3, 4, 23, 59, 59, tzinfo=UTC)
     server.will(limited("keys-modify-api-rpd-v2"))

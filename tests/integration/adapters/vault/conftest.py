@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import hvac
 import pytest
@@ -19,27 +19,6 @@ from tests.support.servers.vault_server import VaultServer
 
 TOKEN = "hvs.CANARYtokenCANARY"
 VALUE = "sk-or-v1-CANARYvalueCANARY"
-
-
-class ManualClock:
-    """A clock whose monotonic time advances only when a test sets `seconds`."""
-
-    def __init__(self) -> None:
-        self.seconds = 1000.0
-
-    def now(self) -> datetime:
-        return datetime(2026, 3, 4, 12, 0, tzinfo=UTC)
-
-    def monotonic(self) -> float:
-        return self.seconds
-
-    def sleep(self, seconds: float) -> None:
-        raise AssertionError("the adapter does not wait")
-
-
-class SkippingClock(ManualClock):
-    def sleep(self, seconds: float) -> None:
-        self.seconds += seconds
 
 
 Connect = Callable[..., VaultClient]

@@ -33,7 +33,8 @@ from rotator.errors import UnauthorizedError
 from rotator.secret import Secret
 from tests.contract.secret_store_contract import race
 from tests.deployment.guides import blocks
-from tests.integration.adapters.vault.conftest import Connect, ManualClock
+from tests.integration.adapters.vault.conftest import Connect
+from tests.support.clock import ManualClock
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 

@@ -18,8 +18,9 @@ from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret, SecretFields
 from rotator.wait_budget import WaitBudget
 from tests.e2e.proxy import Proxy, Response
-from tests.integration.adapters.vault.conftest import Connect, ManualClock, SkippingClock
+from tests.integration.adapters.vault.conftest import Connect
 from tests.integration.adapters.vault.raw_vault import RawVault, errors, value, written
+from tests.support.clock import ManualClock
 from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
 
 FIELDS = SecretFields({"KEY": "ours"})
@@ -58,12 +59,12 @@ def proxy(box: Sandbox) -> Iterator[Proxy]:
 
 
 @pytest.fixture
-def clock() -> SkippingClock:
-    return SkippingClock()
+def clock() -> ManualClock:
+    return ManualClock(may_sleep=True)
 
 
 @pytest.fixture
-def cluster(box: Sandbox, proxy: Proxy, connect: Connect, clock: SkippingClock) -> VaultSecretStore:
+def cluster(box: Sandbox, proxy: Proxy, connect: Connect, clock: ManualClock) -> VaultSecretStore:
     login = TokenLogin(lambda: Secret(box.vault_token))
     return VaultSecretStore(connect(proxy.url, login, clock=clock))
 
@@ -123,7 +124,7 @@ def test_the_address_of_a_sealed_node_is_tried_last(
 
 
 def test_a_rejected_write_that_arrives_after_all_is_not_mistaken_for_a_conflict(
-    vault: RawVault, connect: Connect, clock: SkippingClock
+    vault: RawVault, connect: Connect, clock: ManualClock
 ) -> None:
     store = VaultSecretStore(connect(vault.address, clock=clock))
     before = value(2, {"KEY": "before"})
@@ -143,7 +144,7 @@ def test_a_write_stays_in_doubt_if_its_repetition_is_rejected(
 
 
 def test_reads_wait_for_a_lagging_standby_to_show_our_own_write(
-    cluster: VaultSecretStore, proxy: Proxy, clock: SkippingClock
+    cluster: VaultSecretStore, proxy: Proxy, clock: ManualClock
 ) -> None:
     proxy.meddle = LaggingStandby(clock.monotonic, 0.5)
     for cas, read in enumerate((cluster.read, cluster.metadata, cluster.read)):
@@ -153,7 +154,7 @@ def test_reads_wait_for_a_lagging_standby_to_show_our_own_write(
 
 
 def test_a_standby_that_lacks_the_version_we_wrote_is_asked_again_but_not_for_a_pruned_one(
-    vault: RawVault, connect: Connect, clock: SkippingClock
+    vault: RawVault, connect: Connect, clock: ManualClock
 ) -> None:
     store = VaultSecretStore(connect(vault.address, clock=clock))
     vault.will(written(20), errors(404), value(20, {"KEY": "ours"}), errors(404))
@@ -164,7 +165,7 @@ def test_a_standby_that_lacks_the_version_we_wrote_is_asked_again_but_not_for_a_
 
 
 def test_after_a_conflict_the_version_that_lost_is_stale(
-    vault: RawVault, connect: Connect, clock: SkippingClock
+    vault: RawVault, connect: Connect, clock: ManualClock
 ) -> None:
     store = VaultSecretStore(connect(vault.address, clock=clock))
     vault.will(value(2, {}), MISMATCH, value(2, {}), value(3, {}), value(2, {}), value(3, {}))
@@ -175,7 +176,7 @@ def test_after_a_conflict_the_version_that_lost_is_stale(
 
 
 def test_a_restored_vault_is_accepted_after_one_wait_for_all_secrets(
-    cluster: VaultSecretStore, box: Sandbox, clock: SkippingClock
+    cluster: VaultSecretStore, box: Sandbox, clock: ManualClock
 ) -> None:
     paths = ("secret/a", "secret/b", "secret/c")
     for path in paths:
@@ -187,7 +188,7 @@ def test_a_restored_vault_is_accepted_after_one_wait_for_all_secrets(
 
 
 def test_an_emergency_waits_for_a_standby_only_within_its_wait_budget(
-    box: Sandbox, proxy: Proxy, clock: SkippingClock
+    box: Sandbox, proxy: Proxy, clock: ManualClock
 ) -> None:
     proxy.meddle = LaggingStandby(clock.monotonic, 60)
     login, patience = TokenLogin(lambda: Secret(box.vault_token)), WaitBudget(clock.monotonic, 1.0)
@@ -200,7 +201,7 @@ def test_an_emergency_waits_for_a_standby_only_within_its_wait_budget(
 
 
 def test_a_standby_that_does_not_know_our_new_token_yet_costs_no_second_login(
-    box: Sandbox, proxy: Proxy, connect: Connect, clock: SkippingClock
+    box: Sandbox, proxy: Proxy, connect: Connect, clock: ManualClock
 ) -> None:
     proxy.meddle = LaggingStandby(clock.monotonic, 0.5)
     role_id, secret_id = box.vault.add_approle(("root",))

@@ -32,8 +32,9 @@ from rotator.errors import (
 )
 from rotator.secret import Secret, SecretFields
 from tests.contract.secret_store_contract import race
-from tests.integration.adapters.vault.conftest import TOKEN, Connect, SkippingClock
+from tests.integration.adapters.vault.conftest import TOKEN, Connect
 from tests.integration.adapters.vault.raw_vault import RawVault
+from tests.support.clock import ManualClock
 from tests.support.loopback import head, raw
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer, free_port
@@ -337,7 +338,7 @@ def test_any_response_produces_a_value_or_a_rotator_error(
     vault.scripted = lambda request: everywhere or request.path.startswith("secret/")
     vault.will(reply)
     client = VaultClient(
-        VaultSettings(vault.address), TokenLogin(lambda: Secret(TOKEN)), SkippingClock()
+        VaultSettings(vault.address), TokenLogin(lambda: Secret(TOKEN)), ManualClock(may_sleep=True)
     )
     store, raised = VaultSecretStore(client), list[RotatorError]()
     with warnings.catch_warnings():

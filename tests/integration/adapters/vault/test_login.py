@@ -17,7 +17,7 @@ from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, Logi
 from rotator.errors import RejectedError, TransientError, UnauthorizedError
 from rotator.secret import Secret, SecretFields
 from tests.contract.secret_store_contract import race
-from tests.integration.adapters.vault.conftest import TOKEN, Connect, ManualClock
+from tests.integration.adapters.vault.conftest import TOKEN, Connect
 from tests.integration.adapters.vault.raw_vault import (
     RawVault,
     RecordedRequest,
@@ -28,6 +28,7 @@ from tests.integration.adapters.vault.raw_vault import (
     value,
     written,
 )
+from tests.support.clock import ManualClock
 from tests.support.loopback import Loopback, Reply, hang_up
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import eventually

@@ -24,7 +24,7 @@ from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import RejectedError, TransientError
 from rotator.secret import Secret, SecretFields
-from tests.integration.adapters.vault.conftest import Connect, ManualClock
+from tests.integration.adapters.vault.conftest import Connect
 from tests.integration.adapters.vault.raw_vault import (
     RawVault,
     RecordedRequest,
@@ -33,6 +33,7 @@ from tests.integration.adapters.vault.raw_vault import (
     send_response,
     value,
 )
+from tests.support.clock import ManualClock
 from tests.support.loopback import Reply
 from tests.support.servers.vault_server import VaultServer
 

@@ -15,14 +15,15 @@ from rotator.errors import TransientError
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret, SecretFields
 from rotator.wait_budget import WaitBudget
-from tests.integration.adapters.vault.conftest import TOKEN, SkippingClock
+from tests.integration.adapters.vault.conftest import TOKEN
 from tests.integration.adapters.vault.raw_vault import errors, value, written
+from tests.support.clock import ManualClock
 
 LIMITED = errors(429, "rate limit quota exceeded")
 
 
 def test_reads_and_writes_wait_as_long_as_vault_asks(vault, connect) -> None:
-    clock = SkippingClock()
+    clock = ManualClock(may_sleep=True)
     store = VaultSecretStore(connect(vault.address, clock=clock))
     vault.will(LIMITED, LIMITED, value(1, {}))
     assert store.read("secret/a").version == 1
@@ -34,7 +35,7 @@ def test_reads_and_writes_wait_as_long_as_vault_asks(vault, connect) -> None:
 
 @pytest.mark.parametrize("budget", [0, 2, 60])
 def test_an_exhausted_quota_costs_one_wait_within_the_budget(vault, budget: int) -> None:
-    clock = SkippingClock()
+    clock = ManualClock(may_sleep=True)
     started_at = clock.seconds
     patience = WaitBudget(clock.monotonic, budget)
     login = TokenLogin(lambda: Secret(TOKEN))

@@ -18,6 +18,7 @@ from rotator.ports import SecretVersion
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
+from tests.support.clock import ManualClock
 from tests.support.servers.vault_server import VaultServer
 
 
@@ -129,22 +130,9 @@ def test_only_kv_engines_of_version_two_are_read(real_vault: VaultServer) -> Non
     admin.adapter.close()
 
 
-class InstantClock(SystemClock):
-    """A clock whose `sleep()` advances monotonic time without waiting."""
-
-    def __init__(self) -> None:
-        self.slept = 0.0
-
-    def monotonic(self) -> float:
-        return self.slept
-
-    def sleep(self, seconds: float) -> None:
-        self.slept += max(0.0, seconds)
-
-
 @pytest.fixture
-def instant_search() -> Iterator[tuple[Sandbox, VaultSearch, InstantClock]]:
-    clock = InstantClock()
+def instant_search() -> Iterator[tuple[Sandbox, VaultSearch, ManualClock]]:
+    clock = ManualClock(may_sleep=True)
     with Sandbox() as sandbox:
         for number in range(300):
             sandbox.vault.write(f"apps/{number:03}", {"KEY": "x"})
@@ -156,7 +144,7 @@ def instant_search() -> Iterator[tuple[Sandbox, VaultSearch, InstantClock]]:
 
 
 def test_the_search_obeys_its_rate_limit(
-    instant_search: tuple[Sandbox, VaultSearch, InstantClock],
+    instant_search: tuple[Sandbox, VaultSearch, ManualClock],
 ) -> None:
     _, search, clock = instant_search
     listing = search.find(["secret"], should_continue)
@@ -165,7 +153,7 @@ def test_the_search_obeys_its_rate_limit(
 
 
 def test_one_failing_secret_does_not_abort_the_search_but_a_sealed_vault_does(
-    instant_search: tuple[Sandbox, VaultSearch, InstantClock],
+    instant_search: tuple[Sandbox, VaultSearch, ManualClock],
 ) -> None:
     sandbox, search, _ = instant_search
     listing = search.find(["secret"], should_continue)
@@ -182,7 +170,7 @@ def test_one_failing_secret_does_not_abort_the_search_but_a_sealed_vault_does(
 
 
 def test_a_revoked_token_aborts_the_search(
-    instant_search: tuple[Sandbox, VaultSearch, InstantClock],
+    instant_search: tuple[Sandbox, VaultSearch, ManualClock],
 ) -> None:
     sandbox, search, _ = instant_search
     listing = search.find(["secret"], should_continue)

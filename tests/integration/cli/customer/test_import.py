@@ -6,12 +6,12 @@ import shlex
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import Result
 
-from rotator.cli.app import cli
 from rotator.core.customers.settings import SETTING_PARSERS
+from tests.support.command_line import run_cli
 from tests.support.customers import GROUP, PLANS, key_of, patch
-from tests.support.stand import CALM, Stand, preserve_logging
+from tests.support.stand import CALM, Stand
 
 
 @pytest.fixture(autouse=True)
@@ -228,8 +228,7 @@ def test_a_mapping_that_cannot_apply_is_rejected(
 def test_standard_input_is_imported_within_the_same_limits(stand: Stand) -> None:
     def pipe(text: str) -> Result:
         words = ["--config", str(stand.path), "customer", "import", "-"]
-        with preserve_logging():
-            return CliRunner().invoke(cli, words, input=text, env=stand.environment)
+        return run_cli(*words, stdin=text, env=stand.environment)
 
     assert pipe("member,limit\nacme,5\n").exit_code == 0
     refused = pipe("member\n" + "c\n" * 1_000_000)

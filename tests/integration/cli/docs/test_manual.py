@@ -8,12 +8,12 @@ from pathlib import Path
 import click
 import pytest
 import yaml
-from click.testing import CliRunner, Result
+from click.testing import Result
 
-from rotator.cli.app import cli
 from rotator.cli.commands import docs as docs_command
 from rotator.cli.common.markdown import render_markdown
 from rotator.services import manual
+from tests.support.command_line import run_cli
 from tests.support.markdown import part
 from tests.support.paths import ROOT
 
@@ -48,7 +48,7 @@ def two_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def docs(*arguments: str) -> Result:
-    return CliRunner().invoke(cli, ["docs", *arguments], prog_name="rotator")
+    return run_cli("docs", *arguments)
 
 
 @pytest.mark.usefixtures("two_pages")

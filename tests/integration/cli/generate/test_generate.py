@@ -12,13 +12,14 @@ from pathlib import Path
 
 import click
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import Result
 
 from rotator.cli.app import cli
 from rotator.services.common.root_files import find_modifiable_part
 from rotator.services.generate import systemd
+from tests.support.command_line import run_cli
 from tests.support.paths import ROOT
-from tests.support.stand import Stand, preserve_logging
+from tests.support.stand import Stand
 
 VAULT = """\
 [vault]
@@ -64,8 +65,7 @@ def visible(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 def generate(config: Path, *arguments: object) -> Result:
-    with preserve_logging():
-        return CliRunner().invoke(cli, ["--config", str(config), "generate", *map(str, arguments)])
+    return run_cli("--config", config, "generate", *arguments)
 
 
 @pytest.mark.parametrize(

@@ -9,12 +9,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from click.testing import CliRunner, Result
+from click.testing import Result
 
-from rotator.cli.app import cli
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.sandbox.server import Sandbox
-from tests.support.stand import preserve_logging
+from tests.support.command_line import run_cli
 
 
 class Newcomer:
@@ -41,13 +40,7 @@ class Newcomer:
         )
 
     def rotator(self, *words: str, **environment: str | None) -> Result:
-        with preserve_logging():
-            return CliRunner().invoke(
-                cli,
-                ["--config", str(self.file), *words],
-                env={**self.environment, **environment},
-                prog_name="rotator",
-            )
+        return run_cli("--config", self.file, *words, env={**self.environment, **environment})
 
     def start(self, command: str) -> subprocess.Popen[str]:
         """Start a command line in the directory, through the real entry point."""

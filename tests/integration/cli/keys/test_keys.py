@@ -12,26 +12,27 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import Result
 
 from rotator.adapters.openrouter.issuer import OpenRouterIssuer
-from rotator.cli.app import cli
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.core.keys.marker import KeyMarker
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
-from tests.support.stand import ShiftedClock, Stand, preserve_logging
+from tests.support.clock import ShiftedClock
+from tests.support.command_line import run_cli
+from tests.support.stand import Stand
 
 
 def call(sandbox: Sandbox, *words: str) -> Result:
     """Run the command with the management key in the environment, and no configuration."""
-    with preserve_logging():
-        return CliRunner().invoke(
-            cli,
-            ["keys", "--base-url", sandbox.openrouter_url, *words],
-            env={MANAGEMENT_KEY_ENV_VAR: sandbox.management_key, "ROTATOR_CONFIG": None},
-            prog_name="rotator",
-        )
+    return run_cli(
+        "keys",
+        "--base-url",
+        sandbox.openrouter_url,
+        *words,
+        env={MANAGEMENT_KEY_ENV_VAR: sandbox.management_key, "ROTATOR_CONFIG": None},
+    )
 
 
 def make(sandbox: Sandbox, name: str, **other: Any) -> str:
@@ -126,8 +127,7 @@ def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
         file = tmp_path / "key"
         file.write_text(sandbox.management_key + "\n")
         words = ["keys", "--base-url", sandbox.openrouter_url, "--key-file", str(file)]
-        with preserve_logging():
-            result = CliRunner().invoke(cli, words, prog_name="rotator")
+        result = run_cli(*words)
     assert result.exit_code == 0, result.output
     assert "The account has 0 keys" in result.stdout
 
@@ -141,7 +141,7 @@ def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
     ],
 )
 def test_a_usage_error_says_how_to_fix_it(words: tuple[str, ...], expected_message: str) -> None:
-    result = CliRunner().invoke(cli, ["keys", *words], env={"ROTATOR_CONFIG": None})
+    result = run_cli("keys", *words, env={"ROTATOR_CONFIG": None})
     assert result.exit_code == 2
     assert expected_message in " ".join(result.output.split())
 
@@ -360,8 +360,7 @@ def test_a_limit_is_not_set_if_it_is_invalid_or_declined_or_for_a_managed_key(
     assert "billing-api serves it: use `rotator add --name billing-api --limit" in managed.stderr
     monkeypatch.setattr(os, "isatty", lambda _: True)
     arguments = ["--config", str(stand.path), "keys", "limit", key, "5"]
-    with preserve_logging():
-        declined = CliRunner().invoke(cli, arguments, input="n\n")
+    declined = run_cli(*arguments, stdin="n\n")
     assert declined.exit_code == 1
     assert "(notebook) has spent $0 this month. Change its limit from none to $5" in declined.stderr
     assert stand.issued() == before

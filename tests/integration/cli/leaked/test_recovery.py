@@ -6,13 +6,12 @@ import json
 import shutil
 
 import pytest
-from click.testing import CliRunner
 
-from rotator.cli.app import cli
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.leak_response.candidates import ShortId, find_candidates
 from tests.integration.cli.leaked.harness import hashed, on_a_terminal, works
-from tests.support.stand import Stand, preserve_logging
+from tests.support.command_line import run_cli
+from tests.support.stand import Stand
 
 
 @pytest.fixture
@@ -76,8 +75,7 @@ def test_an_ignored_configuration_is_named(stand: Stand, paste, tmp_path, monkey
         (tmp_path / "key").write_text(stand.sandbox.management_key)
         options += ["--key-file", str(tmp_path / "key")]
     paste(key := stand.make_key("notebook"))
-    with preserve_logging():
-        result = CliRunner().invoke(cli, ["leaked", "--yes", *options], env=environment)
+    result = run_cli("leaked", "--yes", *options, env=environment)
     assert f"{ignored} is ignored" in text_of(result)
     assert not works(stand, key)
 

@@ -12,12 +12,10 @@ from itertools import pairwise
 from urllib.parse import urlsplit
 
 import pytest
-from click.testing import CliRunner
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter.client import OpenRouterClient
 from rotator.adapters.openrouter.probe import OpenRouterProbe
-from rotator.cli import app
 from rotator.cli.common import standalone
 from rotator.core.selftest import SelftestCheck
 from rotator.engine.selftest.throwaway import ThrowawayKeys
@@ -25,11 +23,12 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import key_hash
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
 from tests.integration.cli.selftest.harness import add_key
+from tests.support.command_line import run_cli
 from tests.support.loopback import CERTIFICATE
 from tests.support.markdown import FENCE, first_column, part
 from tests.support.network import Proxy, Tls
 from tests.support.paths import ROOT
-from tests.support.stand import Stand, preserve_logging
+from tests.support.stand import Stand
 
 pytestmark = pytest.mark.usefixtures("instant_sleep")
 
@@ -510,10 +509,10 @@ def without_configuration(stand: Stand, *words: str, given: str | None = None):
         "OPENROUTER_MANAGEMENT_KEY": stand.sandbox.management_key,
     }
     arguments = ["selftest", "--base-url", stand.sandbox.openrouter_url, *words]
-    with pytest.MonkeyPatch.context() as patch, preserve_logging():
+    with pytest.MonkeyPatch.context() as patch:
         # The machine's own configuration must not be found.
         patch.setattr(standalone, "os", NoFiles)
-        return CliRunner().invoke(app.cli, arguments, given, environment)
+        return run_cli(*arguments, stdin=given, env=environment)
 
 
 class NoFiles:

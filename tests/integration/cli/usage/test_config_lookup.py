@@ -6,11 +6,10 @@ import os
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 from rotator.cli import config_lookup
-from rotator.cli.app import cli
 from rotator.cli.config_lookup import UserConfigError, find_default_config, set_user_config
+from tests.support.command_line import run_cli
 
 CONFIG = """\
 instance = "test"
@@ -36,7 +35,7 @@ def file(tmp_path, monkeypatch):
 
 
 def check(*options, **environment):
-    result = CliRunner().invoke(cli, [*options, "check", "--offline"], env=environment)
+    result = run_cli(*options, "check", "--offline", env=environment)
     return " ".join(result.output.split())
 
 
@@ -64,7 +63,7 @@ def test_completion_uses_the_default(file):
         "COMP_WORDS": "rotator rotate b",
         "COMP_CWORD": "2",
     }
-    assert "billing" in CliRunner().invoke(cli, env=request, prog_name="rotator").output
+    assert "billing" in run_cli(env=request).output
 
 
 @pytest.mark.parametrize("name", ["project/config.toml", "project", ".config/rotator", ".config"])

@@ -5,17 +5,12 @@ from __future__ import annotations
 import gzip
 
 import pytest
-from click.testing import CliRunner
 
-from rotator.cli.app import cli
 from rotator.engine.customers import registry
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.command_line import run_cli as run
 from tests.support.customers import GROUP, patch
 from tests.support.stand import Stand
-
-
-def run(*words):
-    return CliRunner().invoke(cli, words, prog_name="rotator")
 
 
 @pytest.mark.parametrize(

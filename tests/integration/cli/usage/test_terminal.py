@@ -10,7 +10,6 @@ from pathlib import Path
 
 import click
 import pytest
-from click.testing import CliRunner
 from rich.cells import cell_len
 
 from rotator.cli import exit_codes
@@ -21,6 +20,7 @@ from rotator.cli.table_layout import fit_table
 from rotator.cli.wrapping import wrap_line
 from rotator.core.formatting import format_age, format_time_until
 from tests.integration.cli.terminal import on_a_terminal
+from tests.support.command_line import run_cli
 from tests.support.customers import GROUP, PLANS
 from tests.support.forkserver import ForkedCommand
 from tests.support.paths import EXECUTABLE
@@ -218,7 +218,7 @@ def test_every_command_has_help_with_an_example_that_fits_80_columns() -> None:
     groups = {words[:-1] for words in commands}
     for words in [*commands, *groups]:
         # click uses a width of 78 on a terminal with 80 columns.
-        result = CliRunner().invoke(cli, [*words, "--help"], terminal_width=78)
+        result = run_cli(*words, "--help", terminal_width=78)
         assert result.exit_code == 0
         assert "Examples:\n    rotator " in result.output or "rotator " in result.output, words
         assert "Examples:" in result.output, words
@@ -246,7 +246,7 @@ def test_completion_offers_commands_and_configured_targets(stand: Stand) -> None
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
-    result = CliRunner().invoke(cli, ["completion", shell])
+    result = run_cli("completion", shell)
     assert result.exit_code == 0
     assert "_ROTATOR_COMPLETE" in result.output
 
@@ -317,7 +317,7 @@ def test_closed_standard_input_is_read_as_empty(stand: Stand) -> None:
 
 
 def test_the_main_help_lists_each_command_once_without_truncating_its_summary() -> None:
-    shown = CliRunner().invoke(cli, ["--help"], terminal_width=80).stdout
+    shown = run_cli("--help", terminal_width=80).stdout
     listed = shown.partition("Common commands:")[2].partition("Options:")[0]
     names = re.findall(r"^  (\S+) +\S.*\.$", listed, re.MULTILINE)
     assert names == list(COMMANDS)

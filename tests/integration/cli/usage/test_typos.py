@@ -6,9 +6,8 @@ import json
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
-from rotator.cli.app import cli
+from tests.support.command_line import run_cli
 from tests.support.customers import GROUP
 from tests.support.stand import Stand
 
@@ -64,7 +63,7 @@ def test_only_a_misspelling_gets_a_suggestion(stand: Stand, typed, suggested) ->
 
 
 def test_the_command_alone_fits_a_small_terminal_and_names_the_main_job() -> None:
-    bare, whole = (CliRunner().invoke(cli, words, terminal_width=80) for words in ([], ["--help"]))
+    bare, whole = (run_cli(*words, terminal_width=80) for words in ([], ["--help"]))
     assert (bare.exit_code, len(bare.output.splitlines()) < 24) == (2, True)
     for result in (bare, whole):
         common = result.output.partition("Common commands:")[2].partition("\n\n")[0]
@@ -85,7 +84,7 @@ def test_a_misspelled_target_suggests_the_closest_target(stand: Stand) -> None:
 
 def test_a_missing_configuration_file_suggests_the_config_option(tmp_path: Path) -> None:
     missing = tmp_path / "none.toml"
-    result = CliRunner().invoke(cli, ["--config", str(missing), "status"])
+    result = run_cli("--config", missing, "status")
     assert result.exit_code == 2
     assert f"{missing}: cannot be read" in result.stderr
     assert "--config FILE" in result.stderr
@@ -131,7 +130,7 @@ def test_global_options_work_in_any_position_and_output_json_is_accepted(
     stand: Stand, words: list[str]
 ) -> None:
     words = [word.format(path=stand.path) for word in words]
-    result = CliRunner().invoke(cli, words, env=stand.environment, prog_name="rotator")
+    result = run_cli(*words, env=stand.environment)
     assert result.exit_code == 0, result.output
     assert json.loads(result.stdout)["targets"][0]["name"] == "billing-api"
 
@@ -173,7 +172,7 @@ def test_an_empty_rotator_config_variable_does_not_fall_back_to_the_default_path
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("ROTATOR_CONFIG", "")
-    result = CliRunner().invoke(cli, ["status"])
+    result = run_cli("status")
     assert result.exit_code == 2
     assert "ROTATOR_CONFIG is empty" in result.stderr
 

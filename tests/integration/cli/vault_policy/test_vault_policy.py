@@ -19,7 +19,7 @@ from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.errors import ServiceError
 from rotator.ports import Clock
 from rotator.secret import Secret
-from tests.integration.adapters.vault.conftest import ManualClock
+from tests.support.clock import ManualClock
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, QUICK, Stand, eventually
 

@@ -7,12 +7,11 @@ import re
 from datetime import timedelta
 
 import pytest
-from click.testing import CliRunner
 
-from rotator.cli.app import cli
 from rotator.config import load
 from rotator.secret import API_KEY_PATTERN
-from tests.support.stand import FIELD, preserve_logging
+from tests.support.command_line import run_cli
+from tests.support.stand import FIELD
 
 
 class User:
@@ -41,10 +40,7 @@ class User:
 
     def run(self, *arguments, code=0, given=None, **environment):
         """Run a command, check its exit code unless `code` is None, and return its output on one line."""
-        with preserve_logging():
-            result = CliRunner().invoke(
-                cli, list(map(str, arguments)), given, environment, prog_name="rotator"
-            )
+        result = run_cli(*arguments, stdin=given, env=environment)
         assert code in (None, result.exit_code), (result.output, result.exception)
         assert not re.search(f"{API_KEY_PATTERN.pattern}|hunter2", result.output)
         return " ".join(result.output.split())

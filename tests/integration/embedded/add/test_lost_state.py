@@ -8,12 +8,11 @@ from datetime import timedelta
 from itertools import product
 
 import pytest
-from click.testing import CliRunner
 
 from rotator.adapters.clock import SystemClock
-from rotator.cli.app import cli
 from tests.support import tiers
-from tests.support.stand import FIELD, preserve_logging
+from tests.support.command_line import run_cli
+from tests.support.stand import FIELD
 
 LOSSES = (
     "database",
@@ -54,8 +53,7 @@ class Installation:
 
     def call(self, *arguments, may_fail=False):
         """Run a command that may refuse or need attention, but fails only if `may_fail`."""
-        with preserve_logging():
-            result = CliRunner().invoke(cli, list(map(str, arguments)), prog_name="rotator")
+        result = run_cli(*arguments)
         assert isinstance(result.exception, SystemExit | None), result.exception
         # The audit trail is in the store, and only an adoption recreates a lost store.
         may_fail |= not self.user.store.exists() and "audit trail" in result.output

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import itertools
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta
+from datetime import timedelta
 from threading import Barrier, Event
 from typing import Any
 
 import pytest
 
-from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.model.request import OperatorRequest
@@ -22,6 +21,7 @@ from rotator.engine.resync import resync
 from rotator.sandbox.openrouter import ALLOWLIST_FIELDS, OpenRouterAccount
 from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
+from tests.support.clock import ShiftedClock
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
@@ -31,22 +31,10 @@ from tests.unit.engine.invariants import FIELD
 PROCESSES, ROTATIONS = 10, 2
 
 
-class Clock(SystemClock):
-    """The real clock, plus an offset that a test can increase."""
-
-    ahead = timedelta()
-
-    def now(self) -> datetime:
-        return super().now() + self.ahead
-
-    def monotonic(self) -> float:
-        return super().monotonic() + self.ahead.total_seconds()
-
-
 class Process:
     """A process with its own client and its own target, which serves a console key."""
 
-    def __init__(self, sandbox: Sandbox, clock: Clock, name: str) -> None:
+    def __init__(self, sandbox: Sandbox, clock: ShiftedClock, name: str) -> None:
         self.targets = (target(name),)
         self.vault, faults = FakeVault(clock.now), Faults(clock.now, clock.sleep)
         settings = OpenRouterSettings(base_url=sandbox.openrouter_url)
@@ -80,7 +68,7 @@ class Process:
 def test_concurrent_rotations_leave_every_served_key_on_the_allowlist_and_never_empty_it(
     path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clock, lists, change = Clock(), list[Any](), OpenRouterAccount.change_list
+    clock, lists, change = ShiftedClock(), list[Any](), OpenRouterAccount.change_list
 
     def noted(*call: Any) -> dict[str, Any]:
         result = change(*call)
@@ -116,7 +104,7 @@ def test_concurrent_rotations_leave_every_served_key_on_the_allowlist_and_never_
             finally:
                 finished.set()
             edit_future.result()
-        clock.ahead += timedelta(minutes=10)
+        clock.shift += timedelta(minutes=10)
         for process in processes:
             process.run()
         listed = sandbox.account.listed_in(path, place) or []

@@ -22,10 +22,10 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import ReconcileReport
+from tests.support.clock import SkewedClock
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD
-from tests.unit.engine.mutants import OffsetClock
 
 HOUR = timedelta(hours=1)
 
@@ -182,11 +182,11 @@ def test_a_command_that_is_asked_to_stop_ends_after_the_current_reconcile() -> N
 
 def test_a_clock_that_is_set_back_before_the_claim_causes_only_one_rotation() -> None:
     harness = serving_harness()
-    clock = OffsetClock(harness.clock, ahead=timedelta(minutes=4))
+    clock = SkewedClock(harness.clock, skew=timedelta(minutes=4))
     harness.process.context = replace(harness.context, clock=clock)
 
     def set_right() -> None:
-        clock.ahead = timedelta()
+        clock.skew = timedelta()
 
     harness.faults.after_each = set_right
     minted_before = harness.account.minted

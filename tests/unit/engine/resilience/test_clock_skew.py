@@ -8,26 +8,16 @@ from datetime import datetime, timedelta
 from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.observation.observe import observe
-from tests.support.fakes.clock import FakeClock
+from tests.support.clock import SkewedClock
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import POLICY, EngineHarness
 
 
-class BehindClock:
-    """Implements `rotator.ports.Clock`: a fake clock whose wall time is four minutes behind."""
-
-    def __init__(self, clock: FakeClock) -> None:
-        self._clock = clock
-        self.monotonic = clock.monotonic
-        self.sleep = clock.sleep
-
-    def now(self) -> datetime:
-        return self._clock.now() - timedelta(minutes=4)
-
-
 def test_a_quarantine_does_not_begin_before_the_disable_where_the_clock_is_behind() -> None:
     harness = EngineHarness()
-    harness.process.context = replace(harness.context, clock=BehindClock(harness.clock))
+    harness.process.context = replace(
+        harness.context, clock=SkewedClock(harness.clock, -timedelta(minutes=4))
+    )
     disabled_at: list[datetime] = []
     harness.faults.slow_by = timedelta(seconds=100)
     harness.faults.choose = nth("openrouter.disable", 1, Kind.SLOW)
@@ -53,7 +43,7 @@ def test_time_before_an_action_without_a_ledger_write_counts_for_the_next_wait()
     """In a resync, a key can be disabled long after its target was observed."""
     harness = EngineHarness()
     harness.run()
-    context = replace(harness.context, clock=BehindClock(harness.clock))
+    context = replace(harness.context, clock=SkewedClock(harness.clock, -timedelta(minutes=4)))
     observation = observe(context, harness.targets[0])
     harness.clock.advance(timedelta(seconds=10))
     set_limit = ActionAttempt.start(context, observation, Reason.LIMIT_DIFFERS)

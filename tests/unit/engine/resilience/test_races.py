@@ -14,10 +14,10 @@ from rotator.engine.reconcile import reconcile
 from rotator.errors import CheckAndSetConflictError
 from rotator.ports import WrittenVersion
 from rotator.secret import SecretFields
+from tests.support.clock import SkewedClock
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
 from tests.unit.engine.invariants import FIELD
-from tests.unit.engine.mutants import OffsetClock
 
 LEDGER = "state/targets/app"
 
@@ -281,7 +281,7 @@ def test_the_quarantine_of_a_key_found_disabled_starts_when_the_response_arrives
         harness.account.set_disabled(key, disabled=True)
 
     harness.faults.choose, harness.faults.sleep = nth("openrouter.get", 1, Kind.SLOW), meanwhile
-    behind = OffsetClock(harness.clock, -timedelta(seconds=40))
+    behind = SkewedClock(harness.clock, -timedelta(seconds=40))
     reconcile(replace(harness.context, clock=behind), harness.targets[0])
     ledger = harness.ledger()
     entry = ledger.find_retiring_key(key) if ledger is not None else None
