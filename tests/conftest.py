@@ -64,10 +64,21 @@ def pytest_collection():
         gc.enable()
 
 
+_TABLES_WITH_A_FAST_CASE = pytest.StashKey[set[str]]()
+
+
 def pytest_itemcollected(item):
     # An earlier release comes from the git history, which `make test` must not need.
     if "released" in item.fixturenames:
         item.add_marker(pytest.mark.slow)
+    is_fast = not (item.get_closest_marker("slow") or item.get_closest_marker("full"))
+    is_costly = {"stand", "embedded"} & set(item.fixturenames) or item.get_closest_marker("table")
+    # `make test` runs the first case of a costly table, and `make test-slow` the others.
+    if is_fast and is_costly:
+        tables = item.parent.stash.setdefault(_TABLES_WITH_A_FAST_CASE, set())
+        if item.originalname in tables:
+            item.add_marker(pytest.mark.slow)
+        tables.add(item.originalname)
 
 
 def pytest_collection_modifyitems(config, items):
