@@ -67,7 +67,11 @@ def _format_lines(
     ]
     lines.sort(key=lambda line: line.rank)
     # Few lines are about unmanaged keys, because an account can have thousands of them.
-    surplus = {*[line for line in lines if line.is_about_unmanaged_key][_MAX_UNMANAGED_KEY_LINES:]}
+    # Overspending has its own lines, so that keys at small limits cannot hide a runaway key.
+    about_keys = [line for line in lines if line.is_about_unmanaged_key]
+    overspending = [line for line in about_keys if line.rank[0] is AlertSeverity.OVERSPENDING]
+    others = [line for line in about_keys if line.rank[0] is not AlertSeverity.OVERSPENDING]
+    surplus = {*overspending[_MAX_UNMANAGED_KEY_LINES:], *others[_MAX_UNMANAGED_KEY_LINES:]}
     lines = [line for line in lines if line not in surplus]
     texts = [line.text for line in lines[:_MAX_MESSAGE_LINES]]
     if omitted := sum(line.alert_count for line in lines[_MAX_MESSAGE_LINES:]):

@@ -15,6 +15,7 @@ from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.support.stand import Stand, eventually
+from tests.support.unmanaged import make_key
 
 
 @pytest.fixture
@@ -44,6 +45,17 @@ def turn_on_warnings(stand: Stand) -> None:
 def run(stand: Stand, days: float = 0) -> int:
     stand.times.shift += timedelta(days=days)
     return stand.call("run", "--once").exit_code
+
+
+def test_keys_at_small_limits_do_not_hide_a_runaway_key(stand: Stand, sent) -> None:
+    stand.write((), more=NOTIFY)
+    turn_on_warnings(stand)
+    for number in range(6):
+        stand.sandbox.account.spend(make_key(stand, f"trial {number}", limit=2), 2)
+    spend(stand, stand.make_key("runaway"), 900)
+    assert run(stand) == 0
+    assert "has spent $900" in sent[0]
+    assert "1 more about unmanaged keys" in sent[0]
 
 
 def test_unmanaged_keys_are_reported_once_and_their_names_stay_text(stand: Stand, sent) -> None:
