@@ -27,9 +27,12 @@ _PERIODS_AHEAD = 3
 def estimate_daily_spend(key: IssuedKey, limit: KeyLimit, now: datetime) -> float:
     """Return the higher daily average of this week's and this month's completed days.
 
-    Until those cover a week, the average of the key's lifetime counts too, unless the key is idle.
+    Until those cover a week, the average of the key's lifetime counts too. An idle key's rate is 0.
     """
     spent = key.credits + key.byok if limit.include_byok else key.credits
+    is_idle = key.last_used_at is not None and now - key.last_used_at > _WEEK and not spent.weekly
+    if is_idle or find_invalid_reason(key, now) is not None:
+        return 0.0
     today = get_limit_period_start("daily", now)
     rates = [0.0]
     covered = timedelta()
@@ -39,10 +42,9 @@ def estimate_daily_spend(key: IssuedKey, limit: KeyLimit, now: datetime) -> floa
             amount = (spent.get_period_amount(period) or 0.0) - (spent.daily or 0.0)
             rates.append(amount / (span / _DAY))
             covered = max(covered, span)
-    is_idle = key.last_used_at is not None and now - key.last_used_at > _WEEK
-    if covered < _WEEK and not is_idle and key.created_at is not None:
+    if covered < _WEEK and key.created_at is not None:
         rates.append((spent.total or 0.0) / max(1.0, (now - key.created_at) / _DAY))
-    return max(rates) if find_invalid_reason(key, now) is None else 0.0
+    return max(rates)
 
 
 def describe_cutoff(daily_spend: float, spent: float, limit: KeyLimit, now: datetime) -> str:

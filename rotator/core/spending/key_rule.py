@@ -20,6 +20,9 @@ from rotator.core.target import LimitReset
 _LATE_REQUEST_PERIOD = timedelta(hours=1)
 """How long a request to enable or disable a key may still take effect."""
 
+_RESTORE_DOUBT_PERIOD = timedelta(days=1)
+"""A key that is found disabled any later after a restore counts as disabled by an operator."""
+
 
 @dataclass(frozen=True, slots=True)
 class KeyRule:
@@ -84,6 +87,13 @@ class KeyRecord:
     since: datetime = MIN_TIMESTAMP
     claim: str = ""
     claimed_until: datetime = MIN_TIMESTAMP
+
+    @property
+    def explains_disabling(self) -> bool:
+        """Whether the record says why the key is disabled, or that this is in doubt."""
+        # An untouched record with a time is what remains of a revocation.
+        was_enabled = self.state in (KeyState.ENABLED, KeyState.EXEMPT)
+        return not was_enabled and self.since != MIN_TIMESTAMP
 
     def without_claim(self) -> KeyRecord:
         return replace(self, claim="", claimed_until=MIN_TIMESTAMP)
@@ -166,7 +176,7 @@ def plan_step(
         is_held = bool(hold) and now - current.changed_at < hold and not is_newer
         if current.state is KeyState.REVOKED and not key.disabled:
             return RuleStep(key, current, current, disabled=True)
-        if rule and restored_at and _may_lack_disabling(rule, key, current, restored_at):
+        if rule and restored_at and _may_lack_disabling(rule, key, current, restored_at, now):
             current = replace(current, state=KeyState.IN_DOUBT, since=now)
         if rule is not None and not rule.keeps_limits and not (is_held and current.limits):
             step = _plan_limit(rule, key, current, now)
@@ -189,14 +199,12 @@ def _update_record(key: IssuedKey, record: KeyRecord, now: datetime) -> KeyRecor
 
 
 def _may_lack_disabling(
-    rule: KeyRule, key: IssuedKey, record: KeyRecord, restored_at: datetime
+    rule: KeyRule, key: IssuedKey, record: KeyRecord, restored_at: datetime, now: datetime
 ) -> bool:
     """Return whether the rule may have disabled a key after the backup that has its record."""
-    # An untouched record with a time is what remains of a revocation.
-    was_enabled = record.state in (KeyState.ENABLED, KeyState.EXEMPT)
-    if not key.disabled or not (was_enabled or record.since == MIN_TIMESTAMP):
+    if not key.disabled or record.explains_disabling or now - restored_at > _RESTORE_DOUBT_PERIOD:
         return False
-    changed_at = max(record.since, key.updated_at or key.created_at or MIN_TIMESTAMP)
+    changed_at = max(record.since, key.created_at or MIN_TIMESTAMP)
     # The limit may have reset since, so only the lifetime spending shows that it was reached.
     return changed_at <= restored_at and rule.should_disable(replace(key, limit_reset=None))
 

@@ -77,7 +77,7 @@ def may_be_enabled_elsewhere(context: Context, key: IssuedKey) -> bool:
     if not key.disabled or key.limit is None or has_expired or parse_marker(key.name) is not None:
         return False
     try:
-        return read_record(context, key.hash) == NO_RECORD
+        return not read_record(context, key.hash).explains_disabling
     except ServiceError as error:
         return isinstance(error, RejectedError)  # `may_enable_later` covers an outage.
 

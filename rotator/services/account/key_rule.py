@@ -185,7 +185,7 @@ def _remove_exception(text: str, reference: str, keys: Iterable[IssuedKey]) -> s
     hashes = [key_hash.lower() for key_hash in table.get(_HASHES, [])]
     by_prefix = {key_hash for key_hash in hashes if key_hash.startswith(reference.lower())}
     removed = {reference, *(key.hash for key in keys if key.name == reference)} & {*names, *hashes}
-    if not removed and len(by_prefix) != 1:
+    if not removed and (len(by_prefix) != 1 or not reference):
         listed = format_names([*map(quote_untrusted, names), *map(short_hash, hashes)], 20)
         raise InvalidRequestError(
             f"{reference!r} does not select one exception; the rule has {listed or 'none'}"

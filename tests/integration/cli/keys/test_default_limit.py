@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.adapters.clock import SystemClock
 from rotator.adapters.notify import Notifier
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.web.summary import collect_notices
@@ -313,6 +314,7 @@ def test_a_restored_backup_enables_no_key_that_was_revoked_since(embedded) -> No
 
 
 def test_a_key_that_was_disabled_after_the_backup_is_reported(embedded, monkeypatch) -> None:
+    monkeypatch.setattr(SystemClock, "now", lambda _: embedded.times())
     messages = []
     monkeypatch.setattr(Notifier, "send", lambda _, __, text, **___: messages.append(text))
     with embedded.path.open("a") as file:
@@ -332,7 +334,7 @@ def test_a_key_that_was_disabled_after_the_backup_is_reported(embedded, monkeypa
     assert embedded.call("store", "restore", backup, "--yes").exit_code == 0
     assert is_disabled(embedded, runaway)
     assert any(f"keys enable {runaway[:12]}" in text for text in messages)
-    embedded.times.shift += timedelta(minutes=1)
+    embedded.times.shift += timedelta(days=1, minutes=1)
     account.spend(later, 60)
     account.set_disabled(later, disabled=True)
     run(embedded)

@@ -46,6 +46,13 @@ def test_a_preview_names_the_key_whose_usual_spending_will_reach_the_limit(stand
     assert "usually" not in limit(stand, "webshop", "1000/month")
 
 
+def test_a_preview_does_not_warn_about_a_key_that_has_been_idle_since_a_burst(stand):
+    burst = make_key(stand, "migration")
+    stand.sandbox.account.spend(burst, 400)
+    stand.times.shift += timedelta(days=12)
+    assert "usually spends" not in limit(stand, "--default", "50/week")
+
+
 @pytest.mark.parametrize(
     ("typed", "expected"),
     [
@@ -129,6 +136,8 @@ def test_the_exception_of_a_deleted_key_can_be_taken_back(stand):
     stand.sandbox.account.set_deleted(keys[0])
     limit(stand, "--remove-exception", keys[0][:12])
     assert stand.config().key_rule.exceptions == {keys[1]}
+    limit(stand, "--remove-exception", "", code=2)  # as from a script with an unset variable
+    assert stand.config().key_rule.exceptions == {keys[1]}
 
 
 def test_an_exception_that_is_written_into_the_file_applies_in_the_next_run(stand):
@@ -193,6 +202,17 @@ def test_leaked_deletes_a_reported_key_that_another_store_s_rule_may_enable(
     expected = f"Deleted the leaked key {key[:12]}" if is_deleted else "until its limit resets"
     assert expected in result.output
     assert not stand.issued()[hashlib.sha256(other.encode()).hexdigest()]["deleted"]
+
+
+def test_leaked_deletes_a_disabled_key_that_this_store_s_rule_has_only_capped(stand, monkeypatch):
+    value, key = disabled_elsewhere(stand)
+    stand.sandbox.account.set_disabled(key, disabled=False)
+    limit(stand, "--default", "50/month")
+    stand.sandbox.account.set_disabled(key, disabled=True)
+    stand.times.shift += timedelta(hours=1)
+    monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", value.encode)
+    assert stand.call("leaked", "--yes").exit_code == 0
+    assert stand.issued()[key]["deleted"]
 
 
 @pytest.mark.parametrize("case", ["no limit", "working", "recorded", "of a target"])
