@@ -73,7 +73,7 @@ def check_key_limit(
     if share and not is_near_reset(key.limit_reset, now) and not rule.should_disable(key):
         name = f"{short_hash(key.hash)} limit {share} of {_name_limit_period(limit, now)}"
         alert = AlertId(name_limit_subject(key), name, now)
-    is_shown = not alerts_only and (crossed == 100 or is_nearly_spent(key.limit - spent))
+    is_shown = not alerts_only and (crossed == 100 or is_nearly_spent(spent, key.limit - spent))
     if alert is None and not is_shown:
         return None
     label = format_limit(key.limit, key.limit_reset)
@@ -83,7 +83,7 @@ def check_key_limit(
         advice = f"to raise the limit, run `rotator keys limit {short_hash(key.hash)} AMOUNT`"
         return AccountProblem(ProblemKind.KEY_AT_LIMIT, summary, advice, alert, key)
     summary = describe_threshold(share, spent, key.limit, label)
-    if is_nearly_spent(key.limit - spent):
+    if is_nearly_spent(spent, key.limit - spent):
         return AccountProblem(
             ProblemKind.KEY_NEARLY_SPENT, summary, NEARLY_SPENT_ADVICE, alert, key
         )

@@ -189,9 +189,12 @@ def select_notified_threshold(crossed: int, notify_at: Iterable[int]) -> int:
     return max((share for share in notify_at if share <= crossed), default=0)
 
 
-def is_nearly_spent(remaining: float) -> bool:
-    """Return whether so little of a limit is left that OpenRouter may reject requests already."""
-    return 0 < remaining < _NEARLY_SPENT_USD
+def is_nearly_spent(spent: float, remaining: float) -> bool:
+    """Return whether so little of a limit is left that OpenRouter may reject requests already.
+
+    At least half must be spent, or a limit of $1 would be nearly spent from the first request.
+    """
+    return 0 < remaining < _NEARLY_SPENT_USD and spent >= remaining
 
 
 def describe_threshold(share: int, spent: float, limit: float, label: str) -> str:
@@ -204,7 +207,8 @@ def describe_threshold(share: int, spent: float, limit: float, label: str) -> st
     amounts = f"{format_money(spent)} of {label}"
     text = f"has spent {share}% of its limit: {amounts}" if share else f"has spent {amounts}"
     # No threshold follows 90% until the limit is reached, which a stalled key never does.
-    if share == WARNING_THRESHOLDS_PERCENT[-2] or (share < 100 and is_nearly_spent(limit - spent)):
+    is_last_threshold = share == WARNING_THRESHOLDS_PERCENT[-2]
+    if is_last_threshold or (share < 100 and is_nearly_spent(spent, limit - spent)):
         text += f". {NEARLY_SPENT_EFFECT}, so requests can fail about $1 early"
     return text
 
@@ -311,9 +315,10 @@ def check_nearly_spent(snapshot: Snapshot) -> Finding | None:
     key = snapshot.find_served_key()
     if key is None or key.limit is None or not snapshot.target.is_configured:
         return None
-    if not is_nearly_spent(remaining := compute_budget_usage(snapshot).remaining):
+    usage = compute_budget_usage(snapshot)
+    if not is_nearly_spent(usage.spent_against_limit, usage.remaining):
         return None
-    left = f"Only {format_money(remaining)} is left."
+    left = f"Only {format_money(usage.remaining)} is left."
     return Finding(Reason.LIMIT_NEAR, f"{left} {NEARLY_SPENT_EFFECT}: {NEARLY_SPENT_ADVICE}.")
 
 

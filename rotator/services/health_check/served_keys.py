@@ -113,7 +113,9 @@ def check_served_keys(
         yield _build_warning(detail, hint)
     if not working and not problems and not counts:
         if not unadopted:
-            yield CheckResult(_CHECK_NAME, True, "none yet: see `rotator plan`", note=True)
+            has_targets = report.rows or report.groups
+            detail = "none yet: see `rotator plan`" if has_targets else "there are no targets"
+            yield CheckResult(_CHECK_NAME, True, detail, note=True)
     elif counts or all(result.ok for result in problems):
         yield CheckResult(
             _CHECK_NAME, True, f"{format_target_count(working)} with a working key{intentional}"
@@ -292,7 +294,7 @@ def _check_named_targets(
                 else f"{format_money(usage.remaining)} left to spend"
             )
             hint = ""
-            if is_nearly_spent(usage.remaining):
+            if is_nearly_spent(usage.spent_against_limit, usage.remaining):
                 hint = f"{NEARLY_SPENT_EFFECT}: {NEARLY_SPENT_ADVICE}"
             detail = f"{name}: its key is enabled, with {remaining}"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=bool(hint))
@@ -306,7 +308,7 @@ def _suggest_higher_limit(
     if row.target.group in primary_groups:
         command = f"rotator customer set {row.target.name} --limit USD"
         if is_lifetime:  # The end of a temporary increase would take back paid credit.
-            return f"for prepaid credit, run `{command}` with the total of all payments. Otherwise, change the plan or the limit"
+            return f"for prepaid credit, run `{command}` with the current limit plus the payment. Otherwise, change the plan or the limit"
         return f"`{command} --until DAY` raises the limit temporarily"
     if is_lifetime and not row.target.is_customer:  # A higher `limit` alone may not reach the key.
         return f"run `rotator add --name {row.target.name} --limit AMOUNT` with an amount above all its spending"

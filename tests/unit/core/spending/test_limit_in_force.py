@@ -47,6 +47,11 @@ def test_a_threshold_of_the_lower_limit_is_recorded_with_the_configured_amount()
     assert "Only $0.50 is left" in check_nearly_spent(observe(39.5, 40)).detail
 
 
+def test_a_small_limit_is_not_nearly_spent_from_the_first_request():
+    assert check_nearly_spent(observe(0.01, 1, limit=1.0, deleted=0.0)) is None
+    assert check_nearly_spent(observe(0.6, 1, limit=1.0, deleted=0.0)) is not None
+
+
 def test_a_key_that_the_next_run_raises_causes_no_warning():
     topped_up = observe(40, 40, whole_life=True)
     assert plan_limit_warning(topped_up) is None
