@@ -265,6 +265,8 @@ class TargetRegistry:
             entry = self._entries.get(target.name)
             if entry is None or entry.target.secret != target.secret:
                 return None
+            if entry.report is not None and _is_outdated(report, entry.report):
+                return entry.wake_at
             _log_external_rotation(entry.report, report)
             entry.report, entry.wake_at = report, report.wake_at
             if (
@@ -312,6 +314,15 @@ class TargetRegistry:
                 for name, entry in self._entries.items()
                 if entry.request is not None
             }
+
+
+def _is_outdated(report: ReconcileReport, recorded: ReconcileReport) -> bool:
+    """Return whether a resync observed the target before the recorded reconcile changed it."""
+    if report.snapshot is None or recorded.snapshot is None:
+        return False
+    # A lower version that was observed later comes from a restore.
+    is_older = report.snapshot.observed_ledger.version < recorded.snapshot.observed_ledger.version
+    return is_older and report.snapshot.now < recorded.finished_at
 
 
 def _log_external_rotation(previous: ReconcileReport | None, current: ReconcileReport) -> None:

@@ -61,6 +61,7 @@ def write_liveness(
     is_daemon: bool,
     is_unattended: bool = False,
     needs_restart: bool = False,
+    is_ready: bool = True,
     takes_over: bool = False,
 ) -> LivenessResult:
     """Record that this process is running, and return whether the store and audit trail work.
@@ -75,6 +76,7 @@ def write_liveness(
         is_daemon: whether this process is a daemon, and so promises another record.
         is_unattended: whether this is a `run --once` that a schedule may have started.
         needs_restart: whether this daemon rejected its last reload, because it needs a restart.
+        is_ready: whether this daemon can work. If not, it leaves a running daemon's record alone.
         takes_over: whether this daemon has just started, and so replaces another daemon's record.
             After a rolling update, that daemon would mark the record as stopped.
     """
@@ -90,6 +92,13 @@ def write_liveness(
             return LivenessResult(audit_error)
         now = record.vault_time
         previous = _decode_last_run(record)
+        is_another_running = (
+            previous is not None
+            and previous.holder != context.identity.holder
+            and previous.is_daemon_running(now)
+        )
+        if is_another_running and not is_ready:
+            return LivenessResult(audit_error)
         is_unchanged = (
             previous is not None
             and previous.can_write_audit == can_write_audit

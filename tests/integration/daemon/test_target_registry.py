@@ -57,6 +57,17 @@ def test_a_request_made_during_a_reconcile_stays_pending_and_is_scheduled_soon()
     assert registry.pending_requests() == {NAME: request}
 
 
+def test_a_resync_that_observed_the_target_before_a_rotation_does_not_replace_its_report() -> None:
+    registry = TargetRegistry([target()])
+    before = snapshot()
+    after = replace(before, observed_ledger=replace(before.observed_ledger, version=9))
+    rotated = replace(idle_report(after), finished_at=NOW + SOON, wake_at=NOW + 2 * SOON)
+    registry.record_report(target(), rotated, SOON)
+    assert registry.record_report(target(), idle_report(before), SOON) == rotated.wake_at
+    restored = idle_report(replace(before, now=NOW + 2 * SOON))
+    assert registry.record_report(target(), restored, SOON) == restored.wake_at
+
+
 def test_a_reconcile_for_another_request_does_not_complete_the_pending_one() -> None:
     registry, request = registry_with_request()
     other = snapshot(

@@ -108,7 +108,7 @@ def test_after_a_rolling_update_status_shows_the_daemon_that_is_running(stand: S
 def test_after_a_failed_upgrade_status_shows_the_daemon_that_kept_running(stand: Stand) -> None:
     with running(stand) as old:
         eventually(lambda: old.state.store_attempt, "the old daemon has written its record")
-        stand.write(management_key='{ vault = "secret/root#misspelt" }')
+        stand.write(["a-new-target"], management_key='{ vault = "secret/root#misspelt" }')
         with running(stand) as new:
             eventually(lambda: new.state.store_attempt, "the new daemon has seen that record")
         stand.write()
