@@ -7,7 +7,7 @@ import click
 _SCHEDULE = "`rotator service install` schedules rotator, and `rotator run` starts the daemon"
 _STOP = (
     "to remove the schedule, run `rotator service remove`. To stop the daemon, send it SIGTERM. "
-    "To pause one target, run `rotator hold NAME`"
+    "To pause one target, run `rotator hold NAME --why TEXT`"
 )
 _REVOKE = (
     "to revoke a leaked key, run `rotator leaked`. For a target's old keys, run `rotator retire "
@@ -45,6 +45,7 @@ _ADVICE = {
         "renew": "to replace a key now, run `rotator rotate NAME`",
     },
     "customer": {
+        "get show": "to see one customer, run `rotator status NAME`",
         "remove rm delete revoke": (
             "to revoke the keys of a customer who has left, run `rotator customer end NAME`"
         ),

@@ -43,7 +43,10 @@ from rotator.services.account.spend import (
 
 _MAX_MISSING_WARNINGS = 3
 _MAX_KEYS_ON_TERMINAL = 40
-_LISTED_ONLY = "This covers only listed keys. For the whole account, run `rotator spend --by day`."
+_LISTED_ONLY = (
+    "This covers only listed keys. For the whole account's last 30 days, run "
+    "`rotator spend --by day`."
+)
 _ONE_SUM = (
     "The report has only the sum of the other keys, because a version before 0.10.0 stored it."
 )

@@ -140,5 +140,5 @@ def set_default(file: Path) -> bool:
         echo(f"Commands do not use this configuration by default, because {error}.")
         return False
     if link is not None:
-        echo(f"It is now your default configuration, through the link {link}.")
+        echo(f"Commands now use this configuration by default, through the link {link}.")
     return True

@@ -32,6 +32,7 @@ def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None
         ("daemon", "service install"),
         ("delete", "remove NAME"),
         ("keys list", "keys"),
+        ("customer get", "status NAME"),
         ("service uninstall", "service remove"),
     ],
 )
