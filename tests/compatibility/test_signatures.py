@@ -156,6 +156,7 @@ def test_a_signature_is_compatible_only_if_every_released_call_binds(
     assert accepts_every_call(released, current) is is_compatible
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("by_name", [True, False], ids=["by name", "by position"])
 @pytest.mark.parametrize("with_optional", [True, False], ids=["all", "required"])
 @pytest.mark.parametrize(

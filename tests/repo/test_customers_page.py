@@ -49,6 +49,7 @@ def test_the_commands_of_the_customers_page_work(stand: Stand) -> None:
     assert stand.sandbox.vault.read("background-keys/acme")["data"]
 
 
+@pytest.mark.slow
 def test_the_commands_for_plans_work(stand: Stand) -> None:
     stand.write([], policy=CALM, more=blocks("toml")[0] + blocks("toml")[-1])
     assert len(run_commands(stand, "Add a customer", "Change a plan")) > 8
@@ -56,6 +57,7 @@ def test_the_commands_for_plans_work(stand: Stand) -> None:
     assert (acme["state"], acme["plan"], acme["limit"]) == ("active", "credit", 35.5)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_the_top_up_leaves_exactly_the_payment_to_spend(stand: Stand, advance_clock) -> None:
     def spend(amount: float) -> str:
@@ -103,6 +105,7 @@ def test_the_commands_take_over_an_existing_key(stand: Stand) -> None:
     assert key in stand.sandbox.vault.read("customer-keys/acme")["data"].values()
 
 
+@pytest.mark.slow
 def test_a_key_that_was_mailed_to_a_student_works_until_the_course_is_over(stand: Stand) -> None:
     (policy,) = (block for block in blocks("toml") if "[policy.course]" in block)
     stand.write([], more=f'{GROUP}policy = "course"\n{policy}')

@@ -251,6 +251,7 @@ def test_the_policy_on_the_security_page_is_what_vault_policy_prints(
     assert printed == policy
 
 
+@pytest.mark.slow
 def test_the_policy_on_the_security_page_is_enough_for_every_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, real_vault: VaultServer
 ) -> None:

@@ -181,6 +181,7 @@ def test_every_rotator_command_in_a_sentence_is_run() -> None:
     assert not_run == set(), "add these commands to a test in this file"
 
 
+@pytest.mark.slow
 def test_the_read_only_commands_run_and_change_nothing(stand: Stand) -> None:
     stand.write(["billing-api", "billing"], more=NO_PLANS.format(name="customers"))
     run(stand, "rotator customer add acme")

@@ -79,6 +79,7 @@ def test_the_documented_limit_reaches_the_key(embedded: EmbeddedStand) -> None:
     assert (key["limit"], key["limit_reset"]) == (50, "monthly")
 
 
+@pytest.mark.slow
 def test_the_python_sample_uses_each_new_key_without_a_restart(embedded: EmbeddedStand) -> None:
     run(embedded, "rotator run --once")
     (sample,) = samples("python", "applications")

@@ -72,6 +72,7 @@ def test_additions_to_the_generated_configuration_survive_a_restart(
     assert config.read_text() != before + mine, "the ports are others"
 
 
+@pytest.mark.slow
 def test_an_occupied_port_is_reported_in_one_line(startup_output: str) -> None:
     port = re.findall(r":(\d+)/", startup_output)[0]
     second = subprocess.run(

@@ -46,6 +46,7 @@ def test_the_sdk_creates_reads_changes_and_deletes_a_key(sdk: OpenRouter) -> Non
         sdk.api_keys.get(hash=hash_)
 
 
+@pytest.mark.slow
 def test_the_sdk_lists_and_pages(sdk: OpenRouter, sandbox: Sandbox) -> None:
     workspace = sandbox.account.add_workspace("Production", "production")
     for number in range(102):

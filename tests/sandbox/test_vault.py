@@ -238,6 +238,7 @@ def test_a_sealed_simulated_vault_responds_as_a_sealed_real_one_does(pair: Pair)
     pair.compare(steps, pair.root)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("engine", "own"),
     [("5m", "0s"), ("5m", "1h30m"), ("5m", "1m"), ("0s", "1m"), ("-1s", "1m"), ("0s", "0s")],
@@ -279,6 +280,7 @@ def test_a_version_is_deleted_at_its_deletion_time_as_in_the_real_vault(
     pair.compare([read, metadata, ("DELETE", "secret/data/a", None), read, write, read], pair.root)
 
 
+@pytest.mark.slow
 def test_an_oversized_write_is_rejected_as_by_the_real_vault(pair: Pair) -> None:
     text = "v" * MAX_VALUE_BYTES
     many = {str(number): "" for number in range(MAX_JSON_ENTRIES)}
@@ -296,6 +298,7 @@ def test_an_oversized_write_is_rejected_as_by_the_real_vault(pair: Pair) -> None
     )
 
 
+@pytest.mark.slow
 def test_an_oversized_version_is_rejected_as_by_raft_storage(
     sandbox: Sandbox, vault_binary: Path, tmp_path: Path
 ) -> None:

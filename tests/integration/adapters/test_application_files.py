@@ -37,6 +37,7 @@ separators = st.sampled_from([b"\n", b"\r\n", b'"', b"'", b";", b",", b" ", b"\x
 entries = st.tuples(any_text, st.sampled_from([OLD, OTHER, OLD + "0", OLD[:-1]]), separators)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(before=st.lists(entries, max_size=4), after=st.lists(entries, max_size=4), end=st.booleans())
 def test_only_the_bytes_of_the_key_change(tmp_path, before, after, end):

@@ -103,6 +103,7 @@ def message(port: int) -> None:
     )
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("call", [openrouter, vault, hook, message])
 def test_an_unresponsive_address_delays_the_next_address_only_briefly(
     port: int, call: Callable[[int], None]

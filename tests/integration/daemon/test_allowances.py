@@ -90,6 +90,7 @@ def test_a_404_says_whether_the_customer_is_unknown_refused_or_being_created(sta
     assert (code, target["state"], target["problem"]) == (200, "active", None)
 
 
+@pytest.mark.slow
 def test_an_existing_customer_has_the_state_and_plan_of_customer_list(stand, backend):
     backend.write({"first": {}, "second": {}})
     backend.write({"acme": {"plan": "pro"}, "beta": {"plan": "free", "limit": 400}})

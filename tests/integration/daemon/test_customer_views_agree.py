@@ -193,6 +193,7 @@ def test_a_lock_is_shown_without_openrouter_and_an_unread_ledger_is_a_warning(st
     assert "failed to read the ledger of customers/acme" in warning
 
 
+@pytest.mark.slow
 def test_a_customer_in_two_groups_has_one_lock_and_one_key(stand):
     stand.write([], more=SIBLING_GROUP.format("eu", 20) + SIBLING_GROUP.format("us", 50))
     active = {"acme": {"state": "active"}, "beta": {"state": "active"}}
@@ -216,6 +217,7 @@ def add_customers(embedded, *names):
     assert embedded.call("customer", "add", *names).exit_code == 0
 
 
+@pytest.mark.slow
 def test_a_customer_whose_key_is_rejected_fails_the_check_at_every_size(embedded):
     add_customers(embedded, "deleted", "disabled", "ended", "fine", "pasted")
     targets = embedded.document("status", "--all")["targets"]
@@ -246,6 +248,7 @@ def test_a_customer_whose_key_is_rejected_fails_the_check_at_every_size(embedded
         assert (group["coming"], group["without_key"]) == (0, ["deleted", "disabled"])
 
 
+@pytest.mark.slow
 def test_a_suspended_customer_whose_key_is_shared_needs_attention(embedded):
     add_customers(embedded, "acme", "beta")
     file_of(embedded, "beta").write_text(file_of(embedded, "acme").read_text())

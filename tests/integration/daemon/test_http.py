@@ -138,6 +138,7 @@ def test_the_page_must_be_enabled_explicitly_on_a_non_loopback_address(stand: St
         assert ended(process)[0] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_spending_appears_on_the_page_in_the_metrics_and_as_a_warning(stand: Stand) -> None:
     often = 'resync = "1h"\nwatch = "1s"'

@@ -11,6 +11,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import QUICK, Stand, eventually
 
 
+@pytest.mark.slow
 def test_one_run_takes_every_target_as_far_as_possible(stand: Stand) -> None:
     names = [f"t{number}" for number in range(25)]
     stand.write(names)

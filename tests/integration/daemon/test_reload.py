@@ -37,6 +37,7 @@ def has_keys(stand: Stand, count: int) -> None:
     eventually(lambda: len(stand.issued()) == count, f"there are {count} keys")
 
 
+@pytest.mark.slow
 def test_an_added_target_gets_its_first_key_and_a_changed_policy_is_followed(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
@@ -51,6 +52,7 @@ def test_an_added_target_gets_its_first_key_and_a_changed_policy_is_followed(sta
     assert reloads(stand)[0]["config_sha256"] == stand.config().sha256
 
 
+@pytest.mark.slow
 def test_a_removed_target_keeps_its_key_and_its_old_keys_are_retired(stand: Stand) -> None:
     stand.write(["a", "b"], policy=SLOW)
     with running(stand) as daemon:

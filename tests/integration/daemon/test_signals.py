@@ -90,6 +90,7 @@ main()
 """Runs the CLI, and raises signals while it loads the configuration and while it exits."""
 
 
+@pytest.mark.slow
 def test_sighup_and_sigusr1_do_not_kill_the_process_during_startup_or_shutdown(
     stand: Stand,
 ) -> None:
@@ -130,6 +131,7 @@ def test_sigterm_during_the_imports_stops_the_daemon_gracefully(stand: Stand) ->
     assert "SIGTERM: finishing the current step" in err
 
 
+@pytest.mark.slow
 def test_sighup_and_sigusr1_during_the_imports_take_effect_and_hooks_get_all_signals(
     stand: Stand,
 ) -> None:
@@ -262,6 +264,7 @@ def test_a_second_stop_signal_exits_immediately(stand: Stand) -> None:
     assert "a second stop signal" in err
 
 
+@pytest.mark.slow
 def test_a_rotation_aborted_by_a_second_signal_is_recovered_at_the_next_start(stand: Stand) -> None:
     process = started(stand)
     before = stand.served()

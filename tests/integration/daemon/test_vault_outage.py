@@ -52,6 +52,7 @@ def messages(daemon: Daemon, stand: Stand, receiver: Receiver) -> Iterator[Notif
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage", ["sealed", "rejects the token"])
 def test_a_vault_outage_and_its_recovery_are_each_notified_once(
     stand: Stand, receiver: Receiver, caplog: pytest.LogCaptureFixture, outage: str

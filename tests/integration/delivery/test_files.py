@@ -91,6 +91,7 @@ def test_retire_overrides_a_known_copy_and_repairs_the_file(app):
     assert app.key() == app.stand.value()
 
 
+@pytest.mark.slow
 def test_the_imported_key_is_repaired_however_many_keys_were_deleted_since(app):
     app.configure(app.hook("restart"))
     for _ in range(MAX_DELETED_KEYS + 1):
@@ -313,6 +314,7 @@ def test_a_configuration_from_before_files_was_set_respects_the_file(app):
     assert not app.stand.works(app.first)
 
 
+@pytest.mark.slow
 def test_an_invalid_key_that_keeps_coming_back_after_the_restart_is_backed_off(app):
     app.configure(app.hook("restart"))
     app.run("rotate", NAME, "--compromised")

@@ -6,6 +6,8 @@ import os
 import pwd
 import shutil
 
+import pytest
+
 from tests.support.application import NAME
 
 
@@ -97,6 +99,7 @@ def test_a_hook_gets_the_user_name_also_if_the_scheduler_does_not_set_it(app, mo
     assert (app.folder / "user").read_text().split() == [pwd.getpwuid(os.getuid()).pw_name] * 2
 
 
+@pytest.mark.slow
 def test_the_output_of_a_failing_hook_is_shown_but_never_audited(app):
     (app.folder / "output").write_text("password=hunter2")
     app.configure(app.hook("restart", "cat output; exit 5"))

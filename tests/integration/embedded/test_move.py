@@ -182,6 +182,7 @@ def test_an_interrupted_move_to_a_directory_can_be_repeated(embedded, monkeypatc
 # --- to Vault ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_documented_move_to_a_real_vault_keeps_everything(embedded, real_vault, monkeypatch):
     # A real Vault needs the real time, and around midnight UTC no spending report would be stored.
     monkeypatch.setattr("rotator.engine.usage.is_near_daily_reset", lambda _: False)

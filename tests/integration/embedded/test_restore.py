@@ -147,6 +147,7 @@ def test_more_than_max_dead_deleted_keys_are_replaced_even_on_hold(scenario):
     scenario.assert_no_orphans()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lose", LOSSES)
 def test_each_backup_that_was_taken_during_rotations_can_be_restored(served, monkeypatch, lose):
     stand, backups, writing = served.stand, [], Database.writing
@@ -290,6 +291,7 @@ def test_any_run_finishes_an_interrupted_restore_safely(scenario, monkeypatch):
     assert not scenario.working("customers/acme")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lose", LOSSES)
 def test_no_customer_gets_revoked_access_back(scenario, lose):
     stand = scenario.stand

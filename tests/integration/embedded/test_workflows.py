@@ -161,6 +161,7 @@ def test_a_leaked_key_is_stopped_although_the_database_is_locked(embedded):
     assert embedded.works(embedded.value())
 
 
+@pytest.mark.slow
 def test_a_disk_that_rejects_writes_loses_no_key(embedded):
     embedded.write(audit="-")
     run(embedded, "run", "--once")
@@ -174,6 +175,7 @@ def test_a_disk_that_rejects_writes_loses_no_key(embedded):
     run(embedded, "rotate", "billing-api")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_backup", [True, pytest.param(False, marks=pytest.mark.full)])
 @pytest.mark.usefixtures("fixed_date")  # On some dates, the customer's rotation would become due.
 def test_the_commands_in_the_manual_recover_a_damaged_database(embedded, monkeypatch, has_backup):

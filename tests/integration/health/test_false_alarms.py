@@ -71,6 +71,7 @@ def test_no_single_request_of_an_idle_hour_causes_a_notification(unattended, mod
         assert position > 10
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("mode", "was_offline_before"), [("runs", False), ("daemon", False), ("daemon", True)]
 )

@@ -37,6 +37,7 @@ def list_files(stand):
     return [path for folder in folders for path in folder.rglob(".rotator-alerts-*")]
 
 
+@pytest.mark.slow
 def test_each_cause_of_an_outage_and_the_recovery_are_reported_once(stand, receiver, run):
     stand.sandbox.vault.sealed = True
     assert run() == [NEW]
@@ -118,6 +119,7 @@ def test_each_installation_has_its_own_file_which_uninstall_removes(stand, run):
     assert list_files(stand) == others
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["delivered", "over"])
 def test_status_and_check_warn_about_an_alert_that_no_destination_accepts(
     stand, receiver, run, end

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.integration.health.harness import HOUR
 
 
@@ -25,6 +27,7 @@ def test_a_healthy_configuration_does_not_hide_the_failure_of_another(unattended
         assert "works again" in recovery
 
 
+@pytest.mark.slow
 def test_a_daemon_with_a_new_host_name_ends_the_alert_of_its_predecessor(unattended, monkeypatch):
     with unattended("daemon", "stand", step=HOUR) as rig:
         rig.start()
@@ -38,6 +41,7 @@ def test_a_daemon_with_a_new_host_name_ends_the_alert_of_its_predecessor(unatten
         assert rig.take_notifications() == ["rotator on new-pod works again"]
 
 
+@pytest.mark.slow
 def test_a_healthy_daemon_does_not_end_the_alert_of_a_replica(unattended, monkeypatch):
     with unattended("daemon", "stand", step=HOUR) as healthy:
         healthy.start()

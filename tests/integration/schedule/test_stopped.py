@@ -37,6 +37,7 @@ def rotated(stand):
     return stand
 
 
+@pytest.mark.slow
 def test_status_fails_a_day_after_a_stopped_schedule_should_have_retired_a_key(rotated) -> None:
     run_after(rotated, timedelta(), timedelta(minutes=15))
     assert status_after(rotated, days=3.9).exit_code == 0

@@ -26,6 +26,7 @@ PLACES = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(PLACES, TEXT)
 def test_a_generated_configuration_loads_whatever_its_secrets_are_called(
     places: list[KeyLocation], note: str

@@ -415,6 +415,7 @@ def test_an_invalid_configuration_is_rejected_with_its_location_and_a_remedy(nam
     assert "\n" not in errors[0]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("name", BROKEN)
 def test_lenient_parsing_skips_errors_outside_the_settings_that_every_command_needs(
     name: str,

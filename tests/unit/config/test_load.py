@@ -451,6 +451,7 @@ POLICIES = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(POLICIES)
 def test_a_policy_either_yields_a_schedule_or_is_rejected_with_its_location(
     policy: dict[str, object],

@@ -99,6 +99,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(
     path=st.sampled_from([*KEYS, *((*split_path(table), "new") for table in TABLES)]),
     value=VALUES,

@@ -6,6 +6,7 @@ import json
 import tomllib
 from collections.abc import Iterator
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -138,6 +139,7 @@ def value_paths(value: object, path: KeyPath) -> Iterator[KeyPath]:
             yield from value_paths(inner, (*path, index))
 
 
+@pytest.mark.slow
 @given(DOCUMENTS, st.booleans())
 def test_any_generated_document_is_indexed_completely(
     document: dict[str, object], tables: bool

@@ -314,6 +314,7 @@ def test_an_awaited_sign_up_respects_a_pause_and_its_share_of_the_daily_quota():
         limiter.acquire(WritePriority.SIGN_UP, "acme")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("maximum", [1, 2, 5, 7, 30, 100])
 @pytest.mark.parametrize("seed", range(5))
 def test_no_60_seconds_have_more_non_urgent_writes_than_the_maximum(maximum, seed):

@@ -158,6 +158,7 @@ def test_targets_that_need_attention_are_exported_with_their_reason_and_counted(
     assert value(samples, "rotator_targets", state="unreachable") == 2
 
 
+@pytest.mark.slow
 def test_more_targets_than_the_cap_are_counted_and_the_worst_keep_their_series(
     clock: FakeClock,
 ) -> None:

@@ -168,6 +168,7 @@ def test_a_keys_lifecycle_is_drawn_as_a_timeline(clock: FakeClock) -> None:
         assert x + width <= 100.5
 
 
+@pytest.mark.slow
 def test_a_thousand_targets_are_paginated(
     clock: FakeClock,
 ) -> None:
@@ -185,6 +186,7 @@ def test_a_thousand_targets_are_paginated(
     assert names(render_page(sample, clock, "page=99999")) == listed_names[-TARGETS_PER_PAGE:]
 
 
+@pytest.mark.slow
 def test_every_target_that_needs_attention_is_reachable_and_causes_are_counted(
     clock: FakeClock,
 ) -> None:

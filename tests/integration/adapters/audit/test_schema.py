@@ -28,6 +28,7 @@ def test_the_samples_cover_every_event_type() -> None:
     assert tuple(type(sample) for sample in SAMPLES) == EVENT_TYPES
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("event", SAMPLES, ids=lambda event: event.name)
 def test_every_event_in_every_phase_and_result_satisfies_schema_and_verification(
     event: Event,

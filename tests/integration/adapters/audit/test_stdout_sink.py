@@ -141,6 +141,7 @@ def test_standard_output_carries_the_trail_and_nothing_is_left_in_its_buffer() -
     assert (report.findings, report.lines) == ((), 2)
 
 
+@pytest.mark.slow
 def test_the_lines_of_processes_that_share_a_pipe_never_mix() -> None:
     code = (
         "import sys; from rotator.adapters.audit import StreamAuditTrail\n"

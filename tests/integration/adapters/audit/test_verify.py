@@ -47,6 +47,7 @@ def test_a_valid_trail_has_no_findings() -> None:
     assert (report.findings, report.lines) == ((), len(HISTORY))
 
 
+@pytest.mark.slow
 def test_an_extremely_long_line_is_truncated_and_reported_as_not_an_event(path: Path) -> None:
     path.write_bytes(VALID)
     os.truncate(path, len(VALID) + 50_000_000)

@@ -154,6 +154,7 @@ def on_terminal(environment: dict[str, str]) -> str:
     return shown
 
 
+@pytest.mark.slow
 def test_a_terminal_gets_colors_unless_no_color_is_set() -> None:
     colourful = on_terminal({"TERM": "xterm"})
     assert "hello" in colourful
@@ -353,6 +354,7 @@ json_values: st.SearchStrategy[Any] = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(message=st.text(), value=json_values)
 def test_any_value_makes_exactly_one_line_of_valid_json(message: str, value: Any) -> None:
     out = stream()

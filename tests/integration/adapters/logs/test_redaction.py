@@ -89,6 +89,7 @@ def test_masking_is_idempotent(before: str, credential: str, after: str) -> None
     assert redact(once) == once
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(60)
 def test_masking_takes_linear_time_on_adversarial_input() -> None:
     """A quadratic search would take hours for these."""

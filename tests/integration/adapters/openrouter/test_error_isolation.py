@@ -359,6 +359,7 @@ HEADERS = st.dictionaries(
 )
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     status=st.integers(200, 599), headers=HEADERS, body=BODIES, call=st.sampled_from(sorted(CALLS))

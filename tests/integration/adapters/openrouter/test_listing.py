@@ -87,6 +87,7 @@ def test_deletions_that_empty_the_second_page_do_not_hide_other_keys(issuer_for:
     assert account.offsets() == [0, 99, 49]
 
 
+@pytest.mark.slow
 def test_a_large_account_is_listed_although_keys_come_and_go_all_the_time(
     issuer_for: IssuerFor,
 ) -> None:
@@ -107,6 +108,7 @@ def test_a_listing_fails_if_the_server_ignores_the_offset(issuer_for: IssuerFor)
         issuer_for(BASE, transport=transport).list_keys(None)
 
 
+@pytest.mark.slow
 def test_a_listing_fails_after_too_many_pages() -> None:
     offsets = []
 

@@ -136,6 +136,7 @@ def signer(root: hvac.Client) -> Iterator[Signer]:
     instance.close()
 
 
+@pytest.mark.slow
 def test_a_jwt_file_is_read_again_at_each_login(
     auth_mount: AuthMount, signer: Signer, tmp_path: Path
 ) -> None:
@@ -305,6 +306,7 @@ def secure_vault() -> Iterator[VaultServer]:
         yield server
 
 
+@pytest.mark.slow
 def test_a_certificate_logs_in_and_a_new_one_is_taken_up_without_a_restart(
     secure_vault: VaultServer, tmp_path: Path
 ) -> None:
@@ -438,6 +440,7 @@ def test_a_secret_id_that_was_already_unwrapped_is_reported_as_leaked(
     thief.adapter.close()
 
 
+@pytest.mark.slow
 def test_threads_that_share_a_limited_use_token_never_exceed_its_uses(
     auth_mount: AuthMount, approle: str
 ) -> None:
@@ -520,6 +523,7 @@ def test_a_rejected_secret_id_is_not_retried_often_enough_to_lock_the_role(
     assert store.read("secret/methods/a").version == 0, "the role is not locked"
 
 
+@pytest.mark.slow
 def test_the_certificate_login_on_the_security_page_works(
     secure_vault: VaultServer, tmp_path: Path
 ) -> None:

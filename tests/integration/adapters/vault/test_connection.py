@@ -240,6 +240,7 @@ class Forwarder:
         self._listener.close()
 
 
+@pytest.mark.slow
 def test_sixteen_threads_share_a_client_without_mixing_up_responses(
     real_vault: VaultServer, connect: Connect, caplog: pytest.LogCaptureFixture
 ) -> None:

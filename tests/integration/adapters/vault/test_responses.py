@@ -36,6 +36,7 @@ from tests.support.loopback import Reply, hang_up
 FIELDS = SecretFields({"KEY": VALUE})
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("reply", NOT_UNDERSTOOD.values(), ids=NOT_UNDERSTOOD)
 def test_a_malformed_read_response_is_transient_and_never_means_absent(
     vault: RawVault, store: VaultSecretStore, reply: Reply

@@ -152,6 +152,7 @@ def test_the_search_obeys_its_rate_limit(
     assert clock.slept == pytest.approx(1.5, abs=0.1)
 
 
+@pytest.mark.slow
 def test_one_failing_secret_does_not_abort_the_search_but_a_sealed_vault_does(
     instant_search: tuple[Sandbox, VaultSearch, ManualClock],
 ) -> None:

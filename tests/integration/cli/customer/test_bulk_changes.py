@@ -37,6 +37,7 @@ def written(stand: Stand) -> list[int]:
     return [stand.sandbox.vault.metadata(path)["current_version"] for path in paths]
 
 
+@pytest.mark.slow
 def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: Stand) -> None:
     assert stand.call("customer", "add", "a", "b", "customers/c", "b").exit_code == 0
     assert disabled_customers(stand) == set()
@@ -131,6 +132,7 @@ def test_a_customer_without_a_key_gets_its_validation_error_instead_of_a_name_su
     assert stand.call("customer", "add", "acme2", "--limit", "5").exit_code == 0
 
 
+@pytest.mark.slow
 def test_the_advice_for_invalid_settings_works_and_keeps_custom_fields(
     stand: Stand,
 ) -> None:
@@ -170,6 +172,7 @@ def test_the_reason_appears_in_the_history_with_control_characters_escaped(stand
     assert "seems to contain a secret" in refused.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("suspend",), ("end",), ("set", "--limit", "0.5")])
 def test_stopping_more_than_max_ended_customers_requires_confirmation(
     stand: Stand, words: tuple[str, ...]
@@ -201,6 +204,7 @@ def test_on_a_terminal_a_mass_stop_prompts_for_confirmation(stand: Stand) -> Non
     assert disabled_customers(stand) == set(names)
 
 
+@pytest.mark.slow
 def test_earlier_stops_by_other_writers_do_not_count_toward_the_confirmation_threshold(
     stand: Stand,
 ) -> None:

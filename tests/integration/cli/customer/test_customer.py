@@ -151,6 +151,7 @@ def test_a_key_disabled_for_exceeding_its_limit_is_enabled_when_the_limit_is_rai
     assert (key["disabled"], key["limit"]) == (False, 30)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_unavailable(
     stand: Stand,
@@ -295,6 +296,7 @@ def test_status_summarizes_customers_and_reports_problems_in_their_list(stand: S
     assert "c2: limit must be" in shown.stdout
 
 
+@pytest.mark.slow
 def test_a_mass_ending_waits_until_an_operator_releases_it(stand: Stand) -> None:
     names = [f"c{index}" for index in range(10)]
     patch(stand, **{name: {} for name in names})
@@ -309,6 +311,7 @@ def test_a_mass_ending_waits_until_an_operator_releases_it(stand: Stand) -> None
     assert all(key["disabled"] for key in stand.issued().values())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_the_horizon_shows_days_that_exceed_the_write_quota(stand: Stand) -> None:
     stand.write(["a"], policy='every = "1d"', more=GROUP)
@@ -349,6 +352,7 @@ def test_a_named_customer_is_stopped_immediately_while_other_stops_await_release
     assert (key_of(stand, "c1") or {})["disabled"] is False
 
 
+@pytest.mark.slow
 def test_release_reports_which_customers_it_affected(stand: Stand) -> None:
     patch(stand, **{f"c{index}": {} for index in range(8)})
     assert stand.call("run", "--once").exit_code == 0
@@ -441,6 +445,7 @@ def test_a_sign_up_without_a_limit_gets_max_limit(stand: Stand) -> None:
     assert "customers/old" not in stand.call("check").stdout
 
 
+@pytest.mark.slow
 def test_releasing_a_group_retries_failed_customers_and_changes_no_others(
     stand: Stand,
 ) -> None:

@@ -73,6 +73,7 @@ def test_the_notification_does_not_advise_a_rotation_that_would_not_help(stand, 
     assert "rotator rotate" not in notification["message"]
 
 
+@pytest.mark.slow
 def test_spending_counts_after_the_exempt_key_is_deleted_in_the_console(stand, key):
     stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", hash_of(key))
     run(stand, "customer", "add", "other")

@@ -93,6 +93,7 @@ def test_only_the_first_20_errors_are_shown(stand: Stand) -> None:
     assert "and 5 more errors" in shown
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_the_file(
     stand: Stand,

@@ -137,6 +137,7 @@ def test_a_downgrade_that_stops_more_than_max_ended_customers_requires_confirmat
     assert stand.call("customer", "suspend", "c5").exit_code == 0, "the others wait for a person"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_one_customer_of_two_groups_has_two_keys_and_one_state(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS + BACKGROUND)

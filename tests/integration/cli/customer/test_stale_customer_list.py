@@ -50,6 +50,7 @@ def stale_list(stand: Stand) -> dict[str, Any]:
     return read
 
 
+@pytest.mark.slow
 def test_a_stale_form_changes_only_the_customer_that_it_edits(
     stand: Stand, stale_list: dict[str, Any]
 ) -> None:
@@ -83,6 +84,7 @@ def test_customers_who_pay_between_two_runs_are_active_again(stand: Stand) -> No
     assert "outdated copy" not in result.output
 
 
+@pytest.mark.slow
 def test_the_same_stale_list_is_accepted_the_second_time(
     stand: Stand, stale_list: dict[str, Any]
 ) -> None:
@@ -95,6 +97,7 @@ def test_the_same_stale_list_is_accepted_the_second_time(
     assert "outdated copy" not in stand.call("status").output
 
 
+@pytest.mark.slow
 def test_the_suggested_command_restores_the_stale_list(
     stand: Stand, real_vault: VaultServer, tmp_path: Path
 ) -> None:

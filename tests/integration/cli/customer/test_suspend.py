@@ -42,6 +42,7 @@ def customers(stand: Stand) -> Stand:
     return stand
 
 
+@pytest.mark.slow
 def test_an_unwritable_customer_list_does_not_block_any_suspension(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP_WITH_TWO_LISTS)
     stand.sandbox.vault.write("one", {"acme": {}, "gamma": {}})

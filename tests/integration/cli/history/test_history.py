@@ -182,6 +182,7 @@ def test_control_characters_in_untrusted_text_are_escaped(rotated: Stand) -> Non
     assert "put it on hold: a\\x1b[2Jb" in rotated.run("history").stdout
 
 
+@pytest.mark.slow
 def test_status_of_a_target_ends_with_its_last_five_events(rotated: Stand) -> None:
     rotated.call("hold", "billing-api", "--why", "lunch")
     rotated.call("release", "billing-api")

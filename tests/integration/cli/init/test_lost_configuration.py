@@ -49,6 +49,7 @@ def limits(newcomer: Newcomer) -> dict[str, float]:
     }
 
 
+@pytest.mark.slow
 def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: Newcomer) -> None:
     newcomer.file.unlink()
     before = newcomer.sandbox.account.all_keys()
@@ -71,6 +72,7 @@ def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: 
     assert limits(newcomer) == {**LIMITS, "new": 5.0}
 
 
+@pytest.mark.slow
 def test_customers_whose_group_is_missing_from_the_configuration_are_reported(
     newcomer: Newcomer,
 ) -> None:

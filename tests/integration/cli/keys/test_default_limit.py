@@ -97,6 +97,7 @@ def test_a_new_user_protects_the_account_with_two_commands(stand: Stand, period,
     call("audit verify")
 
 
+@pytest.mark.slow
 def test_only_the_rules_own_limits_follow_it(stand: Stand, sent) -> None:
     original = stand.path.read_text()
     keys = {name: make_key(stand, name) for name in ("plain", "changed", "pinned", "special")}
@@ -180,6 +181,7 @@ def fail_changes(stand: Stand, key: str = "*", **how) -> None:
     stand.sandbox.faults.add(Fault(method="PATCH", path=f"*/keys/{key}", **how))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("instant_sleep")
 @pytest.mark.parametrize(("status", "failing"), [(403, 3), (409, 3), (500, 2), (504, 1)])
 def test_failing_keys_are_named_and_do_not_stop_the_rule(

@@ -42,6 +42,7 @@ def make(sandbox: Sandbox, name: str, **other: Any) -> str:
     return str(response["data"]["hash"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_the_inventory_of_a_large_account_is_right_to_the_cent() -> None:
     draw = random.Random(1)

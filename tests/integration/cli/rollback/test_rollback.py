@@ -228,6 +228,7 @@ def test_rollback_fails_at_the_timeout_if_vault_stays_unavailable(
     assert stand.served() == new
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("instant_sleep")
 def test_rollback_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand) -> None:
     """The other process is killed right after it publishes a rollback, which is then promoted."""

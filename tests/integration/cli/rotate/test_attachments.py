@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import ALLOWLIST_FIELDS
 from tests.support.stand import Stand
 
 
+@pytest.mark.slow
 def test_status_shows_attachments_and_check_reports_a_full_allowlist(stand: Stand) -> None:
     account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
     stand.write(["app"])
@@ -36,6 +39,7 @@ def test_status_shows_attachments_and_check_reports_a_full_allowlist(stand: Stan
         assert "lacks a permission" in " ".join(stand.call(command).output.split())
 
 
+@pytest.mark.slow
 def test_plan_shows_the_next_keys_attachments_and_those_it_cannot_look_up(stand: Stand) -> None:
     account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
     response = account.create_key(owner, {"name": "by hand"})
@@ -68,6 +72,7 @@ def test_plan_shows_the_next_keys_attachments_and_those_it_cannot_look_up(stand:
     assert "Failed to look up" in document["attached_error"]
 
 
+@pytest.mark.slow
 def test_status_reports_attachments_missing_after_a_leak_until_they_are_restored(
     stand: Stand,
 ) -> None:

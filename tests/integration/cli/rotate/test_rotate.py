@@ -192,6 +192,7 @@ def test_rotate_fails_at_the_timeout_if_vault_stays_unavailable(stand: Stand) ->
     assert stand.served() == old
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("instant_sleep")
 def test_rotate_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand) -> None:
     """The other process is killed while it creates a key. The next run deletes that orphan."""

@@ -99,6 +99,7 @@ def test_only_a_daemon_command_line_is_recognized_as_a_daemon(
     assert parse_daemon_config_path(command.split(), variable) == expected
 
 
+@pytest.mark.slow
 def test_a_daemon_on_a_terminal_is_found_and_one_with_a_file_is_not(stand: Stand) -> None:
     @contextmanager
     def daemon(output: int) -> Iterator[None]:

@@ -17,6 +17,7 @@ from tests.support.stand import Stand
 from tests.support.tiers import FULL
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_lifetime", [None, 2 * DAY], ids=["any account", "a maximum lifetime"])
 def test_a_target_keeps_an_application_supplied(
     stand: Stand, advance_clock: AdvanceClock, max_lifetime: timedelta | None

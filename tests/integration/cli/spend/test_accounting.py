@@ -47,6 +47,7 @@ def test_a_deleted_keys_spending_counts_against_the_limit_and_in_the_report(
     assert (stopped["hash"], stopped["limit"]) == (new["hash"], 2.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deleted", ["while the daemon runs", "after it has stopped"])
 def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_is_deleted(
     stand: Stand, deleted: str

@@ -26,6 +26,7 @@ def key(stand):
     return key
 
 
+@pytest.mark.slow
 def test_commands_show_the_true_spending_and_what_enforces_the_limit(stand, key):
     for command in (
         ("status",),
@@ -93,6 +94,7 @@ def test_the_preview_knows_the_ledger_of_a_removed_target(stand, key, name, is_e
     assert ("not enforced" in output, "will reject" in output) == (is_exempt, not is_exempt)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_limit", [None, 50])
 def test_a_shared_key_has_only_its_own_limit_and_commands_say_so(stand, own_limit):
     key = make_key(stand, 10, limit=own_limit)

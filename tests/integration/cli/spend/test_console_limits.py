@@ -98,6 +98,7 @@ def test_customers_at_their_limit_are_named_when_there_are_too_many_for_rows(sta
     assert "one target with a working key; 1 at their" in stand.call("check").stdout
 
 
+@pytest.mark.slow
 def test_byok_spending_past_a_limit_is_warned_about_once_and_stays_visible(stand):
     stand.write([], more=GROUP)
     patch(stand, acme={})

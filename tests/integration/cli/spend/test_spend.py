@@ -143,6 +143,7 @@ def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
     assert "3 customers spent $10." in november.call("spend", "customers", *month).stdout
 
 
+@pytest.mark.slow
 def test_the_over_option_lists_customers_with_their_limit_and_share(stand: Stand) -> None:
     stand.write(more=GROUP + BACKGROUND)
     for name, limit in (("acme", "10"), ("bolt", "10"), ("none", "0")):

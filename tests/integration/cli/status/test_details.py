@@ -120,6 +120,7 @@ def test_settings_that_apply_only_to_the_next_key_are_shown_as_upcoming() -> Non
     assert "upcoming" not in shown(KeySettings(expires_in=60 * DAY), expires_at=ends)
 
 
+@pytest.mark.slow
 def test_an_old_key_that_waits_for_a_target_that_cannot_be_read_says_so(stand: Stand) -> None:
     stand.write(["billing-api", "search"], QUICK, daemon='resync = "1s"')
     stand.call("run", "--once")

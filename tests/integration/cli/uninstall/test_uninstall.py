@@ -49,6 +49,7 @@ def test_uninstall_lists_confirms_and_removes_state_but_keeps_keys_in_use(stand:
     assert stand.issued() == keys
 
 
+@pytest.mark.slow
 def test_every_remaining_old_key_is_listed_with_its_hash_and_name(stand: Stand) -> None:
     names = [f"app-{number}" for number in range(21)]
     stand.write(names)
@@ -130,6 +131,7 @@ def test_an_interrupted_uninstall_can_be_run_again(
     assert all(map(stand.sandbox.account.works, served))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_old_keys_are_retired_by_the_usual_rules(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
@@ -189,6 +191,7 @@ key = { limit = 20.0, limit_reset = "monthly" }
     }
 
 
+@pytest.mark.slow
 def test_the_uninstall_policy_suffices_to_remove_all_state_from_a_real_vault(
     stand: Stand, real_vault: VaultServer
 ) -> None:
@@ -212,6 +215,7 @@ def test_the_uninstall_policy_suffices_to_remove_all_state_from_a_real_vault(
     admin.adapter.close()
 
 
+@pytest.mark.slow
 def test_afterwards_only_leftover_keys_can_be_disabled_and_no_state_returns(stand: Stand) -> None:
     stand.write(more=GROUP)
     stand.call("customer", "add", "acme")

@@ -132,6 +132,7 @@ def test_each_documented_replacement_for_an_enum_value_exists() -> None:
         assert set(re.findall(r"`(\w+)`", today)) <= words, old
 
 
+@pytest.mark.slow
 def test_with_the_trail_on_standard_output_each_line_there_is_json(stand: Stand) -> None:
     stand.write(audit="-")
     documents = []

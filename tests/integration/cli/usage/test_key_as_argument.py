@@ -49,6 +49,7 @@ def list_command_lines(command, words, base_url):
             yield from list_command_lines(subcommand, [*words, name], base_url)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", ["embedded", pytest.param("stand", marks=pytest.mark.slow)])
 def test_no_command_repeats_a_key_that_was_given_as_an_argument(request, monkeypatch, store):
     stand = request.getfixturevalue(store)

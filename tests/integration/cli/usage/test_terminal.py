@@ -54,6 +54,7 @@ def timeless_words(lines):
     return set(re.sub(r"\d\d:\d\d", "TIME", text).split())
 
 
+@pytest.mark.slow
 def test_wide_tables_fit_80_columns_and_keep_every_word_of_the_piped_table(stand: Stand) -> None:
     stand.write(more=GROUP + PLANS)
     stand.call("customer", "add", "acme-industries", "--plan", "pro")
@@ -89,6 +90,7 @@ def test_a_table_fits_whichever_cell_is_long(
             assert "".join(rows[1]).count(unit[0]) >= row[long_column].count(unit[0]), length
 
 
+@pytest.mark.slow
 def test_commands_fit_80_columns_if_names_are_long(stand: Stand) -> None:
     name = "payments-reconciliation-service"  # its keys have names of 78 characters
     stand.write([name], more=GROUP + PLANS)
@@ -107,6 +109,7 @@ def test_progress_has_a_count_and_an_estimate() -> None:
     )
 
 
+@pytest.mark.slow
 def test_rotating_many_targets_shows_progress_only_on_a_terminal(stand: Stand) -> None:
     names = [f"app-{number}" for number in range(10)]
     stand.write(names)
@@ -292,6 +295,7 @@ def redirected(stand: Stand, how: str, *words: str) -> subprocess.CompletedProce
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [["status"], ["status", "--json"], ["--help"]])
 def test_a_full_output_device_prints_one_error_line_and_exits_with_code_1(
     stand: Stand, words: list[str]
@@ -301,6 +305,7 @@ def test_a_full_output_device_prints_one_error_line_and_exits_with_code_1(
     assert full.returncode == 1
 
 
+@pytest.mark.slow
 def test_a_command_whose_standard_streams_are_closed_does_its_work(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
@@ -310,6 +315,7 @@ def test_a_command_whose_standard_streams_are_closed_does_its_work(stand: Stand)
     assert redirected(stand, ">&-", "status").stderr == ""
 
 
+@pytest.mark.slow
 def test_closed_standard_input_is_read_as_empty(stand: Stand) -> None:
     result = redirected(stand, "<&-", "audit", "verify", "-")
     assert result.stderr == "rotator: the input is empty, so nothing was verified\n"
@@ -325,6 +331,7 @@ def test_the_main_help_lists_each_command_once_without_truncating_its_summary() 
     assert "..." not in listed
 
 
+@pytest.mark.slow
 def test_verifying_a_large_audit_trail_shows_progress(stand: Stand, tmp_path: Path) -> None:
     large = tmp_path / "audit.jsonl"
     large.write_bytes((b"\0" * 65_000 + b"\n") * 1700)
@@ -333,6 +340,7 @@ def test_verifying_a_large_audit_trail_shows_progress(stand: Stand, tmp_path: Pa
     assert "%" in shown
 
 
+@pytest.mark.slow
 def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> None:
     """Only on a terminal, because scripts parse the preceding lines."""
     stand.write(more=GROUP)

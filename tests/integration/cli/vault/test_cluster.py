@@ -86,6 +86,7 @@ def test_an_oversized_version_blocks_its_target_only_while_it_is_current(
         assert result.exit_code == 0, result.output
 
 
+@pytest.mark.slow
 def test_each_leaked_key_has_its_own_time_for_stale_reads(stand, instant_sleep, monkeypatch):
     names = [f"app-{number}" for number in range(7)]
     stand.write(names)

@@ -98,6 +98,7 @@ def test_original_and_copy_keep_their_keys_and_one_confirmation_on_the_copy_suff
         assert stand.call("check").exit_code == 0
 
 
+@pytest.mark.slow
 def test_a_copy_with_its_own_instance_name_changes_nothing_until_an_operator_confirms_it(
     installations: Installations,
 ) -> None:
@@ -136,6 +137,7 @@ def test_a_copy_that_is_recreated_every_night_needs_no_further_confirmation(
     assert staging.call("status").exit_code == production.call("status").exit_code == 0
 
 
+@pytest.mark.slow
 def test_after_a_restore_one_command_takes_over_what_the_backup_does_not_know(
     installations: Installations,
 ) -> None:
@@ -157,6 +159,7 @@ def test_after_a_restore_one_command_takes_over_what_the_backup_does_not_know(
         assert installations.works(production.served(name))
 
 
+@pytest.mark.slow
 def test_lost_state_is_not_treated_as_a_new_installation(installations: Installations) -> None:
     production = installations.production
     secrets = production.sandbox.vault.secrets

@@ -20,6 +20,7 @@ def rename(stand, old, new):
     stand.environment["STAND_VAULT_TOKEN"] = stand.least_token(sees_others=True)
 
 
+@pytest.mark.slow
 def test_a_rename_works_without_permission_to_write_the_former_ledger(
     fixed_date, stand, advance_clock
 ):
@@ -57,6 +58,7 @@ def test_a_rename_works_without_permission_to_list_the_ledgers(fixed_date, stand
     assert "maintenance" in stand.call("status", "web").output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_held", [True, False])
 def test_a_return_to_the_former_name_keeps_what_happened_in_between(
     fixed_date, stand, advance_clock, is_held

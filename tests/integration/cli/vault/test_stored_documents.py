@@ -20,6 +20,7 @@ secret = "secret/shop/keys/{member}"
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_set_later", [False, True])
 def test_no_document_expires(stand: Stand, advance_clock, is_set_later: bool) -> None:
     vault = stand.sandbox.vault

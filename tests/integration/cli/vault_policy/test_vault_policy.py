@@ -161,6 +161,7 @@ def works(vault_stand: RealVaultStand, location: str, token: str) -> bool:
     return facts.get("last_renewal_time") is not None
 
 
+@pytest.mark.slow
 def test_each_capability_in_the_printed_policy_is_needed(vault_stand: RealVaultStand) -> None:
     location = vault_stand.begin("whole")
     whole = parse_capabilities(vault_stand.printed())
@@ -230,6 +231,7 @@ def test_the_printed_policy_denies_operations_that_rotator_does_not_need(
     assert allowed == []
 
 
+@pytest.mark.slow
 def test_the_read_only_policy_is_minimal_and_cannot_read_values(
     vault_stand: RealVaultStand,
 ) -> None:
@@ -282,6 +284,7 @@ def ready(admin: hvac.Client, mount: str) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_the_json_policy_works_with_a_mount_that_contains_a_slash(
     vault_stand: RealVaultStand,
 ) -> None:

@@ -304,6 +304,7 @@ def test_an_account_that_reports_last_use_gets_no_advice(user, spent):
     assert "last_used_at" not in user.add(user.env) + user.run("check")
 
 
+@pytest.mark.slow
 def test_the_reported_delay_of_a_revocation_fails_neither_selftest_nor_leaked(user):
     user.account.deviations.propagation_seconds_missing = True
     user.account.deviations.unreported_propagation_seconds = 66

@@ -80,6 +80,7 @@ def test_a_pushed_key_gets_the_rest_of_the_raised_limit(user):
     assert limit_of(user, "ci") == (215, None)
 
 
+@pytest.mark.slow
 def test_warnings_follow_the_served_key_and_their_advice_ends_the_problem(shop):
     configure(shop, 300)
     spend(shop, 6)

@@ -62,6 +62,7 @@ def test_removing_a_target_restores_the_configuration_and_keeps_the_served_key(u
     user.wait(days=1)
 
 
+@pytest.mark.slow
 def test_the_old_keys_of_a_deleted_application_retire_only_after_remove(user):
     user.add(user.env)
     without_shop = user.config.read_text()
@@ -403,6 +404,7 @@ def test_a_restore_recreates_the_file_of_a_kept_key_but_not_of_a_revoked_key(use
     assert not (user.store / "secret/shop.env").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("one_clock", "instant_sleep")
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_an_add_whose_new_key_was_lost_raises_no_alarm_and_can_be_repeated(user, is_removed):

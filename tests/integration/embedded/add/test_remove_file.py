@@ -31,6 +31,7 @@ def test_removing_the_second_application_restores_the_configuration(user, restar
     assert ("no restart command is left" in output) is not bool(restart)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_the_shared_key_in_a_removed_file_is_disabled_at_the_stated_date(user, monkeypatch):
     monkeypatch.setattr(SystemClock, "now", lambda _: user.stand.times())

@@ -41,6 +41,7 @@ def lose_and_restore_store(user):
     return user.run("store", "restore", backup, "--yes")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["rotate legacy", "remove legacy --yes"])
 def test_the_new_target_neither_claims_nor_revokes_a_key_of_the_renamed_one(user, marked, command):
     reuse_name(user)

@@ -131,6 +131,7 @@ def run_history(seed, monkeypatch):
         roster = replace(result.roster, write_history=replayed[0].write_history)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds", [range(10), pytest.param(range(10, 150), marks=pytest.mark.full)], ids=["few", "many"]
 )

@@ -110,6 +110,7 @@ def test_every_edit_is_in_this_test_and_has_a_name_of_its_own() -> None:
     assert len(named) == len(kinds - {LedgerEdit, edits.SetFields, edits.CreateLedger}) + len(notes)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(stored_ledger=ledgers())
 def test_every_edit_applies_to_every_ledger_and_is_idempotent(stored_ledger: Ledger) -> None:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
@@ -197,6 +198,7 @@ def run_events(sequence: list[Event]) -> World:
 walk_settings = settings(max_examples=60, suppress_health_check=list(HealthCheck))
 
 
+@pytest.mark.slow
 @walk_settings
 @given(events)
 def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secret(
@@ -213,6 +215,7 @@ def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secre
         assert ledger.foreign is not None
 
 
+@pytest.mark.slow
 @walk_settings
 @given(events)
 @example(

@@ -407,6 +407,7 @@ def test_a_due_time_is_within_a_window_and_is_due_when_it_arrives(
         assert later.at <= due_time.at, "what was announced is due when its time comes"
 
 
+@pytest.mark.slow
 @given(POLICIES, NOW)
 def test_a_key_of_our_own_is_replaced_within_the_longest_gap(
     policy: RotationPolicy, made: datetime

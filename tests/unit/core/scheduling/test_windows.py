@@ -201,6 +201,7 @@ def test_a_wall_time_maps_to_the_first_instant_that_reaches_it(
     assert (instant, instant.tzinfo) == (datetime.fromisoformat(expected), UTC)
 
 
+@pytest.mark.table
 @pytest.mark.usefixtures("_machine_time_zone")
 @pytest.mark.parametrize("minute", range(120, 180))
 def test_every_minute_of_the_missing_hour_is_the_moment_at_which_the_clock_is_put_forward(
@@ -216,6 +217,7 @@ def test_a_window_that_ends_when_it_starts_is_open_for_a_day() -> None:
     assert is_window_open(monday, datetime(2026, 6, 9, 8, 59, tzinfo=UTC))
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("zone", "day", "window", "minutes"),
     [
@@ -359,6 +361,7 @@ def is_open_by_definition(given_policy: RotationPolicy, at: datetime) -> bool:
     return not given_policy.windows
 
 
+@pytest.mark.slow
 @given(POLICIES, INSTANTS, st.floats(0, 1))
 def test_an_opening_is_open_and_nothing_before_it_is(
     given_policy: RotationPolicy, at: datetime, share: float

@@ -107,6 +107,7 @@ def test_the_plan_says_that_a_failed_hook_runs_again() -> None:
     assert describe_next_step(row) == "deliver the key (not_announced)"
 
 
+@pytest.mark.slow
 def test_a_hook_that_always_fails_does_not_stop_rotations() -> None:
     harness = harness_with(RecordingHooks(fail=frozenset({HookEvent.PUBLISHED})))
     harness.targets = (

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT, Installation
 from rotator.engine.installation import read_installation
 from rotator.engine.storage.catalog import refresh_stored_documents
@@ -12,6 +14,7 @@ from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, EngineHarness, target
 
 
+@pytest.mark.slow
 def test_the_served_key_and_its_ledger_outlive_every_version() -> None:
     harness = EngineHarness()
     harness.vault.delete_version_after[""] = timedelta(minutes=5)

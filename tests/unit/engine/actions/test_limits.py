@@ -47,6 +47,7 @@ def test_a_target_can_spend_its_limit_and_barely_more_despite_rotations_and_cras
             assert all(spent >= (configured_target.key.limit or 0.0) - bound for spent in full)
 
 
+@pytest.mark.slow
 def test_without_limit_corrections_rotations_let_a_target_overspend(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -102,6 +103,7 @@ def test_only_the_key_listing_is_polled_while_no_target_nears_its_limit() -> Non
     assert set(year.daemon.faults.calls) == {"openrouter.list"}
 
 
+@pytest.mark.slow
 def test_a_rejected_limit_update_does_not_block_rotations() -> None:
     year = Year(TARGETS[:1], WANTS)
     year.run_until(year.now + timedelta(hours=1))
@@ -208,6 +210,7 @@ def test_two_rotators_with_different_limits_do_not_keep_overwriting_each_other()
     assert "another rotator" in ledger.failure.detail
 
 
+@pytest.mark.slow
 def test_a_daily_limit_that_two_keys_have_exhausted_resets_at_midnight() -> None:
     """Nothing else triggers a reconcile, because a rejected application spends nothing."""
     year = Year(TARGETS[:1], WANTS)

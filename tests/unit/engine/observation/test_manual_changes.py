@@ -136,6 +136,7 @@ def test_an_invalid_key_that_is_written_repeatedly_is_rolled_back_each_time(end:
     assert ledger.hold.reason is Reason.CONTESTED
 
 
+@pytest.mark.slow
 def test_invalid_keys_restored_into_many_targets_do_not_count_as_an_outage() -> None:
     """A pipeline restores the old values of eight targets at once; `max_dead` allows three."""
     targets = tuple(target(f"t{index}", path=f"secret/t{index}") for index in range(8))

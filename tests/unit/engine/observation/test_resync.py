@@ -172,6 +172,7 @@ def test_a_finding_about_a_key_is_audited_only_once() -> None:
     assert (event.reason, event.key_hash) == (Reason.LEFT_BEHIND, harness.served_hash(PATH))
 
 
+@pytest.mark.slow
 def test_two_blocked_old_keys_are_audited_once_each() -> None:
     harness = EngineHarness()
     harness.run()

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
@@ -71,6 +73,7 @@ def test_a_manually_disabled_key_is_not_deleted_while_another_configuration_serv
     assert key in harness.account.keys, "whoever disabled it can still enable it"
 
 
+@pytest.mark.slow
 def test_an_old_key_stays_enabled_if_it_is_restored_into_an_unconfigured_field() -> None:
     harness, key = harness_with_shared_key("search")
     value = harness.vault.current(SEARCH)
@@ -215,6 +218,7 @@ def test_a_key_that_was_shared_before_the_upgrade_is_found_by_the_other_ledger()
     assert harness.account.accepts(key)
 
 
+@pytest.mark.slow
 def test_an_old_key_stays_while_an_application_uses_it_whose_ledger_is_damaged() -> None:
     drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
     app, search = (

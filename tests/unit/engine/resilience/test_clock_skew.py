@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+import pytest
+
 from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.observation.observe import observe
@@ -13,6 +15,7 @@ from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import POLICY, EngineHarness
 
 
+@pytest.mark.slow
 def test_a_quarantine_does_not_begin_before_the_disable_where_the_clock_is_behind() -> None:
     harness = EngineHarness()
     harness.process.context = replace(

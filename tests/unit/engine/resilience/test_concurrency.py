@@ -251,6 +251,7 @@ def test_a_leak_reported_after_the_new_key_was_published_causes_another_rotation
     assert harness.served_hash() != first
 
 
+@pytest.mark.slow
 def test_a_rollback_that_hangs_is_waited_for_since_it_could_revive_the_leaked_key() -> None:
     harness = serving_harness()
     harness.run(request=OperatorRequest())
