@@ -21,6 +21,7 @@ from rotator.core.model.snapshot import (
 from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.planner.key_records import build_adopted_key
 from rotator.core.reasons import Reason
+from rotator.core.spending.usage import UsageSnapshot, find_last_spending
 from rotator.core.target import Target
 
 
@@ -30,6 +31,7 @@ def preview_served_key(
     key: IssuedKey,
     *,
     keys: Mapping[str, IssuedKey],
+    usage: UsageSnapshot | None,
     installation: str,
     now: datetime,
 ) -> Snapshot:
@@ -37,6 +39,7 @@ def preview_served_key(
 
     Args:
         keys: the account's keys by hash.
+        usage: the stored readings, which have the spending of keys that are gone.
     """
     snapshot = Snapshot(
         target,
@@ -55,4 +58,9 @@ def preview_served_key(
     lookups = {
         entry.hash: KeyLookupResult(keys.get(entry.hash)) for entry in ledger.list_tracked_keys()
     }
-    return replace(snapshot, observed_ledger=ObservedLedger(0, None, ledger), lookups=lookups)
+    return replace(
+        snapshot,
+        observed_ledger=ObservedLedger(0, None, ledger),
+        lookups=lookups,
+        last_spending=find_last_spending(ledger, usage),
+    )

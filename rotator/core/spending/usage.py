@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any, Literal
 
 from rotator.core.formatting import format_timestamp
-from rotator.core.keys.model import RESET_LAG, SpendCounters, get_limit_period_start
+from rotator.core.keys.model import EMPTY_MAPPING, RESET_LAG, SpendCounters, get_limit_period_start
 from rotator.core.ledger.model import Ledger, SpendingReading
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.spending.usage_codec import pack_reading, round_reading, unpack_reading
@@ -402,3 +402,23 @@ def may_have_been_served(ledger: Ledger, key_hash: str) -> bool:
     """Return whether an application may have had a key that the ledger knows."""
     entry = ledger.find_retiring_key(key_hash)
     return entry is None or not entry.never_served
+
+
+def find_last_spending(
+    ledger: Ledger | None, usage: UsageSnapshot | None
+) -> Mapping[str, SpendingReading]:
+    """Return each key's latest known spending by hash, from the ledger or the usage."""
+    if ledger is None:
+        return EMPTY_MAPPING
+    readings = [(entry.hash, entry.spending) for entry in ledger.deleted]
+    if usage is not None:
+        key_usages = (
+            (key.hash, usage.get_key_usage(key.hash)) for key in ledger.list_tracked_keys()
+        )
+        readings += [
+            (key_hash, key_usage.spent)
+            for key_hash, key_usage in key_usages
+            if key_usage is not None
+        ]
+    known = [(key_hash, spent) for key_hash, spent in readings if spent is not None]
+    return dict(sorted(known, key=lambda item: item[1].seen_at)) or EMPTY_MAPPING

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
 
 from rotator.core.keys.model import EMPTY_MAPPING, intern_value
-from rotator.core.ledger.model import Ledger, RetiringKey, SpendingReading
+from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import has_secret_drifted
 from rotator.core.reasons import CREATE_REJECTED_REASONS
 from rotator.core.rules.desired_state import is_compromised
+from rotator.core.spending.usage import find_last_spending
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.observation.attachments import get_cached_attachments
@@ -54,7 +54,7 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
         snapshot,
         served_by_peers=fleet.index.find_shared_keys(name, hashes) or EMPTY_MAPPING,
         tracked_by_peers=tuple(key for key in listed if fleet.index.is_tracked_by_peer(key, name)),
-        last_spending=get_last_spending(context, ledger),
+        last_spending=find_last_spending(ledger, context.fleet.usage.latest),
         known_refs={
             key_hash: frozenset(fields) for key_hash, fields in refs_by_key.items() if fields
         }
@@ -66,24 +66,6 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
         shared_backoff_until=backoff_until,
         attachments=get_cached_attachments(context, snapshot) or EMPTY_MAPPING,
     )
-
-
-def get_last_spending(context: Context, ledger: Ledger | None) -> Mapping[str, SpendingReading]:
-    """Return each key's latest known spending by hash, from the ledger or the cached usage."""
-    if ledger is None:
-        return EMPTY_MAPPING
-    readings = [(entry.hash, entry.spending) for entry in ledger.deleted]
-    if (usage := context.fleet.usage.latest) is not None:
-        key_usages = (
-            (key.hash, usage.get_key_usage(key.hash)) for key in ledger.list_tracked_keys()
-        )
-        readings += [
-            (key_hash, key_usage.spent)
-            for key_hash, key_usage in key_usages
-            if key_usage is not None
-        ]
-    known = [(key_hash, spent) for key_hash, spent in readings if spent is not None]
-    return dict(sorted(known, key=lambda item: item[1].seen_at)) or EMPTY_MAPPING
 
 
 def _index_served_key(context: Context, snapshot: Snapshot) -> None:

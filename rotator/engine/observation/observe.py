@@ -39,10 +39,10 @@ from rotator.core.model.snapshot import (
 from rotator.core.planner.drift import has_secret_drifted
 from rotator.core.reasons import Reason
 from rotator.core.rules.renames import build_inherited_ledger
+from rotator.core.spending.usage import find_last_spending
 from rotator.core.target import AccessState, SecretRef, Target
 from rotator.engine.context import Context, ledger_document_name, log
 from rotator.engine.observation.fleet_sync import (
-    get_last_spending,
     index_served_key_from_ledger,
     sync_with_fleet,
 )
@@ -261,7 +261,7 @@ def build_ledger_only_snapshot(
         vault_now=vault_now,
         observed_ledger=observed_ledger,
         secret=ObservedSecret(0, None, live=False),
-        last_spending=get_last_spending(context, observed_ledger.ledger),
+        last_spending=find_last_spending(observed_ledger.ledger, context.fleet.usage.latest),
         hooks=intern_value(context.hooks.find(target.name)),
     )
 

@@ -26,6 +26,7 @@ from rotator.core.spending.exemptions import (
 )
 from rotator.core.spending.limit_in_force import can_raise_served_key, check_lower_limit
 from rotator.core.spending.limits import build_configured_budget
+from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import NEVER_RESETS, KeySettings, Target
 from rotator.services.add.key_files import find_same_file
 from rotator.services.add.model import (
@@ -152,6 +153,8 @@ def add_effects(
     ledgers: Mapping[str, Ledger | None],
     keys: Mapping[str, IssuedKey],
     installation: Installation | None,
+    *,
+    usage: UsageSnapshot | None,
 ) -> AddPlan:
     """Return the plan with the other files that it affects, and with the effect of each limit."""
     configured = {target.name: target for target in edited.targets}
@@ -180,6 +183,7 @@ def add_effects(
                 ledgers.get(target.name) or former,
                 planned.key,
                 keys=keys,
+                usage=usage,
                 installation=installation.id if installation else "",
                 now=current_time(),
             )

@@ -14,6 +14,7 @@ from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.application_files import ObservedFile
 from rotator.core.model.liveness import LastRun
 from rotator.core.rules.removal import list_application_keys
+from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
@@ -23,6 +24,7 @@ from rotator.engine.observation.ledgers import (
 )
 from rotator.engine.storage.delivery_records import read_delivery_record
 from rotator.engine.storage.liveness import read_last_run
+from rotator.engine.storage.usage_reports import read_stored_usage
 from rotator.ports import LedgerStore
 from rotator.services.common.errors import ChangeRefusedError
 
@@ -76,6 +78,7 @@ class StoreState:
     unclaimed_keys: Mapping[str, SecretRef]
     secret_paths: frozenset[str]
     last_run: LastRun | None
+    usage: UsageSnapshot | None
 
 
 def read_store_state(
@@ -126,6 +129,7 @@ def read_store_state(
         unclaimed_keys={key: secret for secret, key in keys.items() if secret not in claimed},
         secret_paths=frozenset(path.lower() for path in (*paths, *_list_customer_lists(config))),
         last_run=last_run,
+        usage=read_stored_usage(store)[1],
     )
 
 

@@ -16,10 +16,12 @@ from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
 from rotator.core.planner.forecast import forecast_next_rotation
+from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
+from rotator.engine.storage.usage_reports import read_stored_usage
 from rotator.errors import RejectedError, UnauthorizedError, UnreadableSecretError
 from rotator.services.add.config_edit import apply_plan
 from rotator.services.add.model import AddPlan, AddRequest, TargetOrigin, TargetPlan
@@ -46,9 +48,13 @@ from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 
 _Findings = tuple[
-    list[KeyLocation], Mapping[str, IssuedKey], Installation | None, Mapping[str, Ledger | None]
+    list[KeyLocation],
+    Mapping[str, IssuedKey],
+    Installation | None,
+    Mapping[str, Ledger | None],
+    UsageSnapshot | None,
 ]
-"""The fields that have keys, the account's keys, the installation, and the applications' ledgers."""
+"""The fields that have keys, the account's keys, the installation, the ledgers, and the usage."""
 
 _ACCESS_ERRORS = (RejectedError, UnauthorizedError, UnreadableSecretError)
 
@@ -82,8 +88,8 @@ def add_vault_secrets(
     plan = plan_settings(plan, request, config, text)
     result, edited = apply_plan(plan, config, text)
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result, edited)))
-    _, keys, installation, ledgers = findings
-    plan = add_effects(plan, result, ledgers, keys, installation)
+    _, keys, installation, ledgers, usage = findings
+    plan = add_effects(plan, result, ledgers, keys, installation, usage=usage)
     plan = replace(plan, targets=tuple(_add_first_rotations(plan, result, ledgers)))
     if not plan.has_work:
         for warning in plan.warnings:
@@ -200,7 +206,10 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
         for name in names:
             with suppress(RejectedError):  # The policy may not cover a new target yet.
                 ledgers[name] = observe_ledger(runtime.ledgers, name).ledger
-        return locations, keys, read_installation(runtime.ledgers), ledgers
+        usage = None
+        with suppress(RejectedError):  # The preview then says that spending may be missing.
+            _, usage = read_stored_usage(runtime.ledgers)
+        return locations, keys, read_installation(runtime.ledgers), ledgers, usage
 
 
 def _plan_named(target: Target, findings: _Findings) -> AddPlan:
@@ -214,7 +223,7 @@ def _plan_named(target: Target, findings: _Findings) -> AddPlan:
 def _plan_targets(
     request: AddRequest, config: Config, paths: Sequence[str], findings: _Findings
 ) -> AddPlan:
-    locations, keys, installation, _ = findings
+    locations, keys, installation, *_ = findings
     configured = {target.secret: target.name for target in config.targets}
     names = {*configured.values(), *(group.name for group in config.groups)}
     plans = []

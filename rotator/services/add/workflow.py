@@ -222,7 +222,9 @@ def _propose(
     config, edited = apply_plan(plan, setup.config, apply_network_changes(plan, setup.text))
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, config, edited)))
     ledgers = {name: stored.ledger for name, stored in setup.store.targets.items()}
-    plan = add_effects(plan, config, ledgers, inventory.keys, setup.store.installation)
+    plan = add_effects(
+        plan, config, ledgers, inventory.keys, setup.store.installation, usage=setup.store.usage
+    )
     settings = {target.name: target for target in config.targets}
     targets = tuple(
         replace(

@@ -48,6 +48,14 @@ def test_the_served_key_gets_the_new_limit_minus_what_the_other_keys_have_spent(
     assert limit_of(shop) == (200, None)
 
 
+def test_the_recorded_spending_of_an_old_key_that_was_deleted_in_the_console_counts(shop):
+    shop.wait(hours=1)
+    (old,) = (key for key, data in shop.stand.issued().items() if data["limit"] == 100)
+    shop.account.set_deleted(old)
+    assert "which have $85" in shop.add("--name", "shop", "--limit", "300")
+    assert limit_of(shop) == (215, None)
+
+
 def test_nothing_is_raised_without_a_confirmation(shop):
     assert "may be missing" in shop.run("add", "--name", "shop", "--limit", "300", code=None)
     configure(shop, 300)
