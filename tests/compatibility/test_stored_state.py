@@ -23,7 +23,7 @@ from rotator.core.model.liveness import LastRun
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
 from rotator.core.target import KeySettings
-from rotator.engine.storage import credit_readings, key_records, spend_histories
+from rotator.engine.storage import credit_readings, key_records, spend_histories, usage_reports
 from rotator.engine.storage.ledger_changes import _decode_index
 from tests.compatibility.stored_state import (
     FIXTURES,
@@ -94,9 +94,12 @@ def round_trip(file: str, document: Any) -> Any:
         case ["spend", "told"]:
             return encode_sent_alerts(decode_sent_alerts(document))
         case ["spend", "last-run"]:
-            return LastRun.from_json(document).to_json()
+            return LastRun.from_json(document).to_document()
         case ["spend", "so-far" | "keys"]:
-            return UsageSnapshot.from_json(document).to_json()
+            flag = {"named": True} if "named" in document else {}  # which `write_usage` adds
+            return UsageSnapshot.from_json(document).to_json() | flag
+        case ["spend", "key-names"]:
+            return {"keys": usage_reports._decode_key_names(SimpleNamespace(document=document))}
         case ["spend", "changed"]:
             index = _decode_index(document)
             return {"targets": {name: time.isoformat() for name, time in index.items()}}
