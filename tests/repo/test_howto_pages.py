@@ -16,6 +16,8 @@ from tests.support.embedded import EmbeddedStand
 from tests.support.markdown import blocks as samples
 from tests.support.stand import Stand
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=["stand", "embedded"])
 def any_store(request, monkeypatch) -> Stand:
@@ -79,7 +81,6 @@ def test_the_documented_limit_reaches_the_key(embedded: EmbeddedStand) -> None:
     assert (key["limit"], key["limit_reset"]) == (50, "monthly")
 
 
-@pytest.mark.slow
 def test_the_python_sample_uses_each_new_key_without_a_restart(embedded: EmbeddedStand) -> None:
     run(embedded, "rotator run --once")
     (sample,) = samples("python", "applications")

@@ -282,6 +282,7 @@ def test_a_proxy_gets_its_password_and_a_missing_one_is_named(
     assert "wrong" not in str(caught.value)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 def test_hooks_and_notifications_use_the_system_trust_store(
     tls_server: HTTPServer, monkeypatch: pytest.MonkeyPatch

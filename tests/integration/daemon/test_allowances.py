@@ -116,6 +116,7 @@ def test_an_existing_customer_has_the_state_and_plan_of_customer_list(stand, bac
     backend.wait_for("acme", 200, "suspended", "free", "suspended")
 
 
+@pytest.mark.slow
 def test_an_upgrade_is_not_answered_with_the_exhausted_limit_of_the_old_plan(stand, backend):
     others = set(stand.issued())
     backend.write({"acme": {"plan": "free"}})
@@ -129,6 +130,7 @@ def test_an_upgrade_is_not_answered_with_the_exhausted_limit_of_the_old_plan(sta
     assert backend.ask("acme") == (200, "active", "pro", "being_created")
 
 
+@pytest.mark.slow
 def test_the_lifetime_spending_is_reported_unless_it_is_unknown(stand, backend):
     others = set(stand.issued())
     backend.write({"acme": {"plan": "pro"}})

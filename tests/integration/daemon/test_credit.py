@@ -117,6 +117,7 @@ def test_low_credits_are_audited_once_and_exhausted_credits_again() -> None:
     assert poll_credit(harness.context) is None
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_each_command_reports_exhausted_credits(stand: Stand) -> None:
     assert stand.call("run", "--once").exit_code == 0

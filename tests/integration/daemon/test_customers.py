@@ -65,6 +65,7 @@ def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
         assert changed() < len(others)
 
 
+@pytest.mark.slow
 def test_an_unreadable_group_does_not_block_other_targets(stand: Stand) -> None:
     stand.sandbox.vault.write("rotator/groups/customers/secret/customers", {"schema": 99})
     stand.write(["billing-api"], policy=QUICK, more=GROUP)

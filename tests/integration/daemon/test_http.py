@@ -61,6 +61,7 @@ def test_the_daemon_becomes_ready_during_an_outage_of_openrouter(stand: Stand) -
     assert ended(process)[0] == 0
 
 
+@pytest.mark.slow
 def test_page_and_metrics_follow_what_the_daemon_does(stand: Stand) -> None:
     stand.write(["a", "b"], policy=DUE, more=table())
     process, port = running(stand)
@@ -129,6 +130,7 @@ def test_run_once_does_not_open_the_http_port(stand: Stand) -> None:
         assert stand.run("run", "--once").returncode == 0
 
 
+@pytest.mark.slow
 def test_the_page_must_be_enabled_explicitly_on_a_non_loopback_address(stand: Stand) -> None:
     for more, status in (("", 404), ("page = true", 200)):
         stand.write(more=table(0, more, "0.0.0.0"))  # noqa: S104
@@ -162,6 +164,7 @@ def test_spending_appears_on_the_page_in_the_metrics_and_as_a_warning(stand: Sta
     assert ended(process)[0] == 0
 
 
+@pytest.mark.slow
 def test_a_token_that_was_replaced_in_its_file_is_rejected(stand: Stand) -> None:
     file = stand.folder / "token"
     file.write_text("leaked")

@@ -56,6 +56,7 @@ def test_the_daemon_creates_first_keys_rotates_them_and_deletes_old_keys(stand: 
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
 
 
+@pytest.mark.slow
 def test_an_idle_daemon_makes_no_calls_between_resyncs(stand: Stand) -> None:
     stand.write([f"t{number}" for number in range(10)], policy=CALM)
     with running(stand) as daemon:
@@ -114,6 +115,7 @@ def test_a_manually_disabled_key_is_still_reported_at_the_next_reconcile(
     assert len(events) == 1
 
 
+@pytest.mark.slow
 def test_a_rotation_by_another_process_is_noticed_by_the_listing(stand: Stand) -> None:
     stand.write(policy=QUICK, daemon=FREQUENT_WATCH)
     with running(stand) as daemon:
@@ -337,6 +339,7 @@ def test_a_new_installation_waits_for_openrouter_and_an_operator_before_creating
     assert len({key["name"].split("/")[2] for key in stand.issued().values()}) == 1
 
 
+@pytest.mark.slow
 def test_a_daemon_picks_up_an_adoption_after_vault_was_restored(stand: Stand) -> None:
     stand.write(daemon=FREQUENT_WATCH)
     account, secrets = stand.sandbox.account, stand.sandbox.vault.secrets
@@ -423,6 +426,7 @@ def test_shutdown_lets_a_rotation_in_progress_finish(stand: Stand) -> None:
     assert stand.events()[-1]["event"] == "process.stop"
 
 
+@pytest.mark.slow
 def test_an_old_key_is_retired_by_timers_without_waiting_for_a_resync(stand: Stand) -> None:
     """The next resync is an hour away, so only timers can trigger the steps of the retirement."""
     stand.write(policy=QUICK)

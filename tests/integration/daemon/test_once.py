@@ -101,6 +101,7 @@ def test_shutdown_finishes_targets_in_progress_and_skips_the_others(stand: Stand
     assert [stand.served(target["name"]) for target in rotated] == list(stand.issued())
 
 
+@pytest.mark.slow
 def test_a_removed_targets_old_keys_are_retired_and_reported(stand: Stand) -> None:
     stand.write(["stays", "goes"], policy=QUICK)
     stand.call("run", "--once")
@@ -120,6 +121,7 @@ def test_a_removed_targets_old_keys_are_retired_and_reported(stand: Stand) -> No
     assert not stand.issued()[stand.served("goes")]["disabled"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("may_look", [True, False])
 def test_a_run_does_not_report_problems_of_another_configurations_targets(
     stand: Stand, *, may_look: bool

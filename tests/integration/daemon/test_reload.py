@@ -266,6 +266,7 @@ def test_a_target_renamed_during_a_reconcile_is_not_blocked_by_its_former_name(
         assert stand.served("a") != before
 
 
+@pytest.mark.slow
 def test_a_request_to_rotate_everything_rotates_each_target_once(stand: Stand) -> None:
     names = [f"t{number}" for number in range(5)]
     stand.write(names, policy=CALM)

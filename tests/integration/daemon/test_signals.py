@@ -55,6 +55,7 @@ def logged(process: Process, text: str) -> str:
     raise AssertionError(f"it ended without a word of {text!r}")
 
 
+@pytest.mark.slow
 def test_sighup_reloads_the_configuration_and_sigusr1_rotates(stand: Stand) -> None:
     process = started(stand)
     stand.write(["billing-api", "another"])
@@ -229,6 +230,7 @@ def queued(pipe: IO[str]) -> int:
     return int.from_bytes(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)), sys.byteorder)
 
 
+@pytest.mark.slow
 def test_a_stalled_log_reader_blocks_neither_work_nor_shutdown(
     stand: Stand,
 ) -> None:

@@ -80,6 +80,7 @@ def test_the_account_is_requested_and_shown_only_where_that_is_allowed(stand, ht
     assert count_requests() == is_shown + 1, "the first forecast makes one request"
 
 
+@pytest.mark.slow
 def test_a_failure_is_shown_beside_the_rest_and_retried_after_an_hour(stand):
     count_requests = inject(stand, FaultKind.ERROR)
     with resynced(stand, table()) as daemon:
@@ -127,6 +128,7 @@ def test_a_surge_in_another_workspace_is_named_beside_the_chart_with_its_age(sta
     assert [bool(re.search(text, page)) for text in texts] == [is_shown] * 4
 
 
+@pytest.mark.slow
 def test_without_targets_the_spending_of_a_deleted_key_is_saved_immediately(stand):
     key = key_hash(stand.make_key())
     with monitor_only(stand, table()) as daemon:

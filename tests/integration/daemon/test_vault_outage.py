@@ -129,6 +129,7 @@ def test_one_write_that_fails_is_no_outage_and_is_logged(stand: Stand) -> None:
         assert daemon.state.outage is None
 
 
+@pytest.mark.slow
 def test_recovery_of_a_flapping_vault_is_notified_once_it_is_stable(
     stand: Stand, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:

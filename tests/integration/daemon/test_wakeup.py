@@ -17,7 +17,7 @@ from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.support.fakes.clock import FakeClock
 from tests.support.stand import CALM, eventually
 
-pytestmark = pytest.mark.usefixtures("fixed_date")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("fixed_date")]
 
 GROUP = """
 [[group]]
@@ -147,7 +147,6 @@ def test_an_upgrade_reaches_an_old_key_even_if_a_poll_read_the_list_first(stand,
     assert backend.keys("limit") == [50, 50]
 
 
-@pytest.mark.slow
 def test_customers_who_are_asked_about_go_before_bulk_work_that_occupies_all_workers(backend):
     state = backend.daemon.state
     bulk = [f"bulk-{number}" for number in range(state.config.daemon.workers + 1)]
@@ -170,7 +169,6 @@ def test_customers_who_are_asked_about_go_before_bulk_work_that_occupies_all_wor
     assert (backend.keys("limit").count(50), backend.keys("disabled").count(True)) == (1, 1)
 
 
-@pytest.mark.slow
 def test_a_safeguard_still_defers_a_stop(backend):
     customers = ("acme", "beta", "cell", "dent")
     for customer in customers:
@@ -208,7 +206,6 @@ def test_an_unauthenticated_malformed_or_satisfied_request_reads_nothing(backend
     assert reads() == 0
 
 
-@pytest.mark.slow
 def test_waiting_requests_share_one_read_and_block_no_other_request(stand, backend):
     backend.change("acme")
     backend.daemon.customer_wakeup.job.join(60)  # The sign-up was also sought in the other list.

@@ -11,6 +11,8 @@ from rotator.engine.actions import rename as rename_action
 from rotator.sandbox.openrouter import key_hash
 from tests.support.application import NAME, POLICY
 
+pytestmark = pytest.mark.slow
+
 
 def replace_in_config(app, old, new):
     text = app.stand.path.read_text()

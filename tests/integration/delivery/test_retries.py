@@ -39,6 +39,7 @@ def test_a_command_that_keeps_failing_is_retried_daily_and_needs_attention(app, 
     assert count_restarts(app, 3, hours=2) == 1
 
 
+@pytest.mark.slow
 def test_status_states_a_failure_once_with_all_of_its_effects(app):
     fail_restart(app)
     count_restarts(app, MAX_PROMPT_ATTEMPTS, hours=7)
@@ -55,6 +56,7 @@ def test_status_states_a_failure_once_with_all_of_its_effects(app):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["deliver", "release", "rotate"])
 def test_an_operator_or_a_new_key_resets_the_count(app, command):
     fail_restart(app)
@@ -76,6 +78,7 @@ def test_a_hold_stops_the_retries_but_not_deliver(app):
     assert app.take_log() == ["restart"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_held", [True, False])
 def test_an_outage_is_retried_hourly_for_one_day(app, is_held):
     fail_restart(app, "--compromised")
@@ -114,6 +117,7 @@ def test_an_outage_starts_with_the_revocation_and_not_with_the_rotation(app, is_
     assert app.take_log() == []
 
 
+@pytest.mark.slow
 def test_repairs_are_counted_across_runs_that_are_far_apart(app):
     app.configure(app.hook("restart"))
     app.run("rotate", NAME, "--compromised")

@@ -36,6 +36,7 @@ def test_use_within_the_grace_period_and_an_idle_application_raise_no_warning(ap
     assert not app.stand.works(old_key)
 
 
+@pytest.mark.slow
 def test_after_late_use_the_key_stays_enabled_until_the_new_key_has_spent(app, old_key):
     use_old_key(app, old_key, hours=25)
     output = app.wait(code=3)
@@ -123,6 +124,7 @@ def test_an_enabled_key_of_a_removed_target_is_listed_and_reported(app):
     assert roles[old] == "left_behind"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("idle_days", "is_new_key_used", "is_reported"),
     [(1, False, True), (1, True, False), (15, False, False)],

@@ -128,6 +128,7 @@ def test_file_and_database_agree_after_a_kill_at_any_step(tmp_path):
     assert states == {("KEY=old\n", 1, "old"), ("KEY=old\n", 2, "new"), ("KEY=new\n", 2, "new")}
 
 
+@pytest.mark.slow
 def test_processes_that_create_and_write_a_store_together_lose_no_update(tmp_path):
     command = [sys.executable, "-c", PRELUDE + COUNTER, tmp_path / "store"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}

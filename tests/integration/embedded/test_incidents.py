@@ -135,6 +135,7 @@ def delete_file_before_a_read_only_command(stand):
     assert "was missing" in call(stand, "status")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cause_incident", "words"),
     [
@@ -158,6 +159,7 @@ def test_a_repair_is_audited_sent_and_shown_once(served, inbox, cause_incident, 
     assert "Recent incidents" not in served.call("status").output
 
 
+@pytest.mark.slow
 def test_an_incident_is_reported_with_vault_and_its_least_privilege_policy(stand, inbox):
     stand.environment["STAND_VAULT_TOKEN"] = stand.least_token()
     start(stand, inbox)

@@ -268,6 +268,7 @@ def notifications(user, instant_sleep, monkeypatch):
     receiver.server.server_close()
 
 
+@pytest.mark.slow
 def test_idle_application_keeps_its_key_while_its_file_assigns_it(user, notifications):
     assert NOT_SWITCHED in user.wait(minutes=1, code=3)
     status = user.run("status", code=3)
@@ -296,6 +297,7 @@ def test_unreadable_file_is_reported_but_does_not_keep_the_key(user, notificatio
     assert NOT_SWITCHED not in user.run("status"), "only the imported key can be in the file"
 
 
+@pytest.mark.slow
 def test_use_is_reported_during_the_grace_period_without_the_file(user, notifications):
     user.env.unlink()
     user.account.spend(user.hash, 0.01)  # a request just after the rotation is normal

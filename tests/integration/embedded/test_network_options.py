@@ -110,6 +110,7 @@ def test_the_options_override_a_configuration(user, office, instant_sleep):
     assert not user.account.works(user.hash)
 
 
+@pytest.mark.slow
 def test_each_error_names_the_option_that_fixes_it(user, office, instant_sleep):
     def fail(*options, **environment):
         output = user.run("init", *STORE, *office.url, *options, code=1, **environment)

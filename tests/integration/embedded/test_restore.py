@@ -211,6 +211,7 @@ def test_a_surviving_file_keeps_its_newer_key_and_its_readers(served, damage):
     assert stand.value() != newer, "rotation continues"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lose", LOSSES)
 def test_nothing_enables_a_key_that_leaked_after_the_backup(served, lose):
     stand, old = served.stand, served.stand.value()
@@ -373,6 +374,7 @@ def test_a_scheduled_reactivation_waits_for_the_operator_too(scenario):
     assert not scenario.working("customers/acme")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later", ["rotation", pytest.param("rollback", marks=pytest.mark.full)])
 def test_an_application_keeps_the_key_in_its_own_file(served, later):
     stand = served.stand

@@ -23,6 +23,8 @@ from rotator.secret import Secret, SecretFields
 from rotator.wiring import create_runtime
 from rotator.wiring.mode import Mode
 
+pytestmark = pytest.mark.slow
+
 GROUP = """
 [[group]]
 name = "customers"
@@ -76,7 +78,6 @@ def run(stand, *arguments, given=""):
     return " ".join(result.output.split())
 
 
-@pytest.mark.slow
 def test_commands_on_one_customer_read_no_other_customer(fleet, reads):
     fleet.file(BOB).write_text(f"# edited\n{fleet.file(BOB).read_text()}")
     fleet.file(CAT).unlink()

@@ -74,6 +74,7 @@ def test_an_audit_trail_without_a_directory_is_reported_once(stand, run):
     assert list_files(stand) == []
 
 
+@pytest.mark.slow
 def test_an_alert_is_not_repeated_while_only_its_record_is_unwritable(stand, run):
     fault = Fault(kind=FaultKind.ERROR, method="POST", path="*/told", status=400, count=None)
     assert run(**REJECTED_KEY) == [NEW]
@@ -87,6 +88,7 @@ def test_runs_repeat_the_alert_where_no_file_can_be_kept(stand, run):
     assert run(HOME=str(stand.path), XDG_STATE_HOME="") == [NEW, NEW]
 
 
+@pytest.mark.slow
 def test_an_alert_that_was_refused_is_not_remembered_as_sent(stand, receiver, run):
     for is_sealed, title in ((True, NEW), (False, RESOLVED)):
         stand.sandbox.vault.sealed = is_sealed
@@ -107,6 +109,7 @@ def test_a_damaged_file_has_no_alerts(stand, content):
     assert file.read() == {}
 
 
+@pytest.mark.slow
 def test_each_installation_has_its_own_file_which_uninstall_removes(stand, run):
     stand.sandbox.vault.sealed = True
     run()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
+
 from rotator.core.model.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.sandbox.demo.story import NEXT_STEPS
@@ -25,6 +27,7 @@ def test_a_new_installation_gets_advice_that_changes_no_exit_code(embedded, mach
     assert ADVICE not in embedded.call("status").stdout + embedded.call("check").stdout
 
 
+@pytest.mark.slow
 def test_a_missing_or_stale_record_names_the_command(stand, machine) -> None:
     stand.call("rotate", "--all")
     stale = LastRun(stand.sandbox.vault.now() - timedelta(days=3), "web-1")

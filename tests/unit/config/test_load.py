@@ -129,6 +129,7 @@ def test_a_minimal_file_has_every_default() -> None:
     assert config.daemon.max_dead == SafetyThreshold(share=0.1)
 
 
+@pytest.mark.slow
 def test_every_setting_reaches_its_value() -> None:
     config = read(FULL)
     assert config.instance == "test-1"
@@ -482,6 +483,7 @@ def test_a_duration_that_was_printed_is_read_from_a_file_as_it_was(duration: tim
     assert read(text).targets[0].policy.quarantine == duration
 
 
+@pytest.mark.slow
 @given(WINDOWS)
 def test_a_window_is_parsed_or_rejected_with_its_location(window: str) -> None:
     text = MINIMAL + f'[policy.standard]\nwindows = ["{window}"]\n'

@@ -166,6 +166,7 @@ def test_an_installation_that_vault_auto_deleted_is_rebuilt_from_the_keys(
     assert open_installation(context_without_installation, TEST) == Installation(ID, "test")
 
 
+@pytest.mark.slow
 def test_a_copy_whose_installation_was_auto_deleted_needs_adoption(
     context_without_installation: Context,
 ) -> None:

@@ -179,6 +179,7 @@ def test_a_whole_event_that_only_lacked_its_newline_may_be_sealed() -> None:
     assert verify_contents(sealed(LINES[-1][:-1], above=b"")).findings == ()
 
 
+@pytest.mark.slow
 def test_every_byte_of_a_sealed_line_and_its_seal_is_protected() -> None:
     last = lines_of(SEALED)[-1]
     for offset in range(len(b"".join(LINES)), len(SEALED) - len(last)):
@@ -396,6 +397,7 @@ anything: st.SearchStrategy[object] = (
 )
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.binary(max_size=20)

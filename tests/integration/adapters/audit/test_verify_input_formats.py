@@ -192,6 +192,7 @@ def test_only_an_incomplete_last_line_is_torn(options: tuple) -> None:
     assert not verify(INTACT + f"{LINES[0][:50]}\n{LINES[1][:50]}", *options)["ok"]
 
 
+@pytest.mark.slow
 def test_consecutive_bad_lines_are_one_finding() -> None:
     first, *rest = lines_of(encode_trail())
     report = verify(b"".join([first, b"junk\n" * 30_000, *rest]))

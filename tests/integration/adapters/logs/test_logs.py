@@ -375,6 +375,7 @@ def test_logging_to_a_closed_stream_raises_no_error(capsys: pytest.CaptureFixtur
     assert capsys.readouterr() == ("", "")
 
 
+@pytest.mark.slow
 def test_a_broken_pipe_changes_neither_the_program_flow_nor_the_exit_code() -> None:
     code = (
         "import logging, sys; from rotator.adapters.logs import configure_logging\n"

@@ -273,6 +273,7 @@ def test_a_malformed_or_failed_workspace_listing_raises_an_error(
     assert type(caught.value) is kind
 
 
+@pytest.mark.slow
 @given(data=st.data())
 def test_no_key_that_was_there_throughout_is_missed(data: Any) -> None:
     """If keys change between pages, a listing either fails or has every key that remained."""

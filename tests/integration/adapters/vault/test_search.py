@@ -143,6 +143,7 @@ def instant_search() -> Iterator[tuple[Sandbox, VaultSearch, ManualClock]]:
             yield sandbox, search, clock
 
 
+@pytest.mark.slow
 def test_the_search_obeys_its_rate_limit(
     instant_search: tuple[Sandbox, VaultSearch, ManualClock],
 ) -> None:

@@ -201,6 +201,7 @@ def probe(address: str, token: str, home: Path, **variables: str) -> str:
     return result.stdout.strip()
 
 
+@pytest.mark.slow
 def test_environment_variables_and_dotfiles_do_not_affect_requests(
     vault: RawVault, tmp_path: Path
 ) -> None:
@@ -241,6 +242,7 @@ def test_environment_variables_and_dotfiles_do_not_affect_requests(
     assert not (tmp_path / "keys.log").exists()
 
 
+@pytest.mark.slow
 def test_a_client_without_a_token_does_not_use_one_from_the_environment(
     vault: RawVault, tmp_path: Path
 ) -> None:

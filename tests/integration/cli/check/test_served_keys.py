@@ -65,6 +65,7 @@ def test_a_deleted_secret_is_reported_immediately(served: Stand) -> None:
     assert served.document("status", code=3)["targets"][0]["state"] == "refused"
 
 
+@pytest.mark.slow
 def test_a_target_without_a_key_is_in_state_refused_although_it_is_on_hold(
     served: Stand,
 ) -> None:
@@ -76,6 +77,7 @@ def test_a_target_without_a_key_is_in_state_refused_although_it_is_on_hold(
     assert "`rotator rotate billing`" in served_keys_report(served, code=3)
 
 
+@pytest.mark.slow
 def test_check_reads_a_changed_secret_and_evaluates_its_value(served: Stand) -> None:
     old = served.value("billing")
     assert served.call("rotate", "--compromised", "billing").exit_code == 0
@@ -85,6 +87,7 @@ def test_check_reads_a_changed_secret_and_evaluates_its_value(served: Stand) -> 
     assert served_keys_report(served, code=0) == "2 targets with a working key"
 
 
+@pytest.mark.slow
 def test_a_foreign_value_needs_attention_in_check_as_in_status(served: Stand) -> None:
     served.put("changeme", "billing")
     assert "billing: The field holds a value that is not a key" in served_keys_report(
@@ -102,6 +105,7 @@ def test_an_exhausted_workspace_budget_is_found_by_probing_a_key(served: Stand) 
     assert "the budget of $5 (workspace) is spent" in served_keys_report(served, code=3)
 
 
+@pytest.mark.slow
 def test_one_rejected_probe_is_a_warning_and_two_need_attention(served: Stand) -> None:
     """The account requires keys to expire. The listing does not show which keys it rejects."""
     served.sandbox.account.max_lifetime = timedelta(days=90)
@@ -142,6 +146,7 @@ def test_check_and_status_warn_when_the_daily_write_quota_is_nearly_used(served:
     assert "8,000 of the 10,000 key changes" in served.call("status").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_check_of_a_named_customer_explains_why_requests_are_rejected(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)

@@ -190,6 +190,7 @@ def test_stopping_more_than_max_ended_customers_requires_confirmation(
     assert stand.call("customer", *words, *names).exit_code == 0, "only one of them still works"
 
 
+@pytest.mark.slow
 def test_on_a_terminal_a_mass_stop_prompts_for_confirmation(stand: Stand) -> None:
     names = add_customers(stand, 4)
     code, _, shown = on_a_terminal(stand, "n\n", "customer", "suspend", *names)

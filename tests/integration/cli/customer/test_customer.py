@@ -120,6 +120,7 @@ def test_invalid_settings_in_the_customer_list_are_reported_before_any_change(st
     assert (key["disabled"], key["limit"]) == (False, 30)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_a_limit_below_the_amount_spent_says_how_long_requests_are_rejected(stand: Stand) -> None:
     stand.call("customer", "add", "acme")
@@ -283,6 +284,7 @@ def test_an_import_too_large_for_vault_is_rejected_before_anything_is_written(st
     assert "customers/c1" not in stand.audit.read_text()
 
 
+@pytest.mark.slow
 def test_status_summarizes_customers_and_reports_problems_in_their_list(stand: Stand) -> None:
     patch(stand, **{f"c{index}": {} for index in range(10)})
     assert stand.call("run", "--once").exit_code == 0
@@ -335,6 +337,7 @@ def test_an_unknown_name_points_to_the_customer_list(stand: Stand) -> None:
     assert "state active, limit $60, limit reset monthly" in " ".join(added.split())
 
 
+@pytest.mark.slow
 def test_a_named_customer_is_stopped_immediately_while_other_stops_await_release(
     stand: Stand,
 ) -> None:
@@ -419,6 +422,7 @@ def test_repeated_top_ups_can_exceed_max_limit_in_total(stand: Stand) -> None:
     assert "customer list" not in stand.call("status").stdout
 
 
+@pytest.mark.slow
 def test_a_sign_up_without_a_limit_gets_max_limit(stand: Stand) -> None:
     free = GROUP.replace("key = {", "# key = {")
     stand.write([], policy=CALM, more=free)

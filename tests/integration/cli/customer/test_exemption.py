@@ -84,6 +84,7 @@ def test_spending_counts_after_the_exempt_key_is_deleted_in_the_console(stand, k
     assert stand.document("spend", "acme")["spending"][0]["allowance"]["spent"] == 60
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("key")
 def test_status_names_the_customer_while_the_limit_is_not_enforced(stand):
     (note,) = stand.document("status")["groups"][0]["notes"]

@@ -130,6 +130,7 @@ def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_th
     assert (key_of(stand, "c1") or {})["limit"] == 10
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_the_preview_names_customers_whose_stop_will_await_release(stand: Stand) -> None:
     patch(stand, **{f"c{index}": {} for index in range(8)})
@@ -267,6 +268,7 @@ def test_a_new_id_in_a_suspended_row_suggests_a_similar_customer(stand: Stand) -
     assert "customer end mueller" not in shown
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plans", [False, True])
 def test_importing_an_export_changes_nothing_and_reverts_a_later_import(
     stand: Stand, *, plans: bool
@@ -290,6 +292,7 @@ def test_importing_an_export_changes_nothing_and_reverts_a_later_import(
     assert stand.document("customer", "list")["members"] == before
 
 
+@pytest.mark.slow
 def test_importing_an_export_keeps_pending_stops_and_scheduled_credit(stand: Stand) -> None:
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
     stand.write([], policy=CALM, more=f"{GROUP}{PLANS}[group.plan.credit]\nprepaid = true\n")

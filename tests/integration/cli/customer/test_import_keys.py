@@ -109,6 +109,7 @@ def test_a_malformed_file_is_refused_without_printing_a_secret(shop, text, messa
     assert "hunter2" not in output
 
 
+@pytest.mark.slow
 def test_a_suspended_customers_key_need_not_work(shop):
     disabled, working = make_key(shop), make_key(shop)
     shop.sandbox.account.set_disabled(hash_of(disabled), disabled=True)
@@ -234,6 +235,7 @@ def test_only_an_inherited_amount_inherits_its_period(
     assert (successor["limit"], successor["limit_reset"]) == expected
 
 
+@pytest.mark.slow
 def test_a_payment_that_does_not_reach_the_key_names_the_limit_to_set_in_the_console(shop):
     key = make_key(shop, 10, limit=10, limit_reset=None)
     shop.sandbox.vault.write("keys/acme", {FIELD: key}, None)

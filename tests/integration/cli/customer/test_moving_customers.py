@@ -9,6 +9,8 @@ import pytest
 from tests.support.customers import SIBLING_GROUP, key_of, spend
 from tests.support.stand import CALM, Stand
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _groups(stand: Stand) -> None:
@@ -51,7 +53,6 @@ def test_a_customer_added_to_the_new_group_before_leaving_the_old_one_keeps_the_
     assert (key_of(stand, "acme") or {})["hash"] == key["hash"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("left", [ENDED, SUSPENDED])
 @pytest.mark.parametrize(("old", "new", "limit"), [("eu", "us", 50), ("us", "eu", 20)])
 def test_a_customer_who_leaves_first_regains_access_when_added_to_the_new_group(
@@ -84,7 +85,6 @@ def test_commands_say_where_a_customer_is_served(stand: Stand) -> None:
     assert now(stand) == (True, 50)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("group", ["eu", "us"])
 @pytest.mark.parametrize("lock", [[], ["--lock"]])
 def test_a_customer_in_two_groups_is_suspended_and_resumed_in_both(

@@ -66,6 +66,7 @@ def test_scheduling_the_end_of_a_suspended_customer_confirms_the_schedule(stand:
     assert "are disabled; state suspended until 2099-03-01 then ended" in result.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
@@ -116,6 +117,7 @@ def test_an_invalid_plan_or_limit_change_changes_nothing(
     assert stand.sandbox.vault.read("customers")["data"] == {"acme": {"plan": "pro"}}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_a_downgrade_that_stops_more_than_max_ended_customers_requires_confirmation(
     stand: Stand,
@@ -171,6 +173,7 @@ def test_one_customer_of_two_groups_has_two_keys_and_one_state(stand: Stand) -> 
     assert stand.call("customer", "list", "--group", "background").exit_code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_a_plan_can_begin_or_end_on_a_day(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
@@ -198,6 +201,7 @@ def test_a_plan_can_begin_or_end_on_a_day(stand: Stand) -> None:
     }
 
 
+@pytest.mark.slow
 def test_a_suspension_keeps_the_scheduled_end_and_each_command_prints_it(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("customer", "add", "acme", "--until", "2099-01-15")

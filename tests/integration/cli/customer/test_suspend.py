@@ -118,6 +118,7 @@ def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str)
     assert keys_disabled(customers, "acme", "beta") == [True, False]
 
 
+@pytest.mark.slow
 def test_a_customer_suspended_while_vault_was_sealed_can_be_resumed(customers: Stand) -> None:
     customers.sandbox.vault.sealed = True
     customers.call("customer", "suspend", "acme", "--timeout", "1s")
@@ -186,6 +187,7 @@ def test_a_customer_reactivated_before_the_next_reconcile_gets_access_back(
     assert keys_disabled(customers, "acme") == [False]
 
 
+@pytest.mark.slow
 def test_a_locked_suspension_overrides_the_customer_list(
     customers: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -219,6 +219,7 @@ if-the-configuration-is-lost the-hardened-service
 """
 
 
+@pytest.mark.slow
 def test_every_section_of_the_former_page_of_special_cases_is_found() -> None:
     anchors = SPECIAL_CASES_OF_0_6_0.split()
     assert [anchor for anchor in anchors if docs("special-cases", anchor).exit_code] == []

@@ -80,6 +80,7 @@ def test_ordinary_commands_change_nothing_while_the_audit_file_is_unwritable(sta
     assert stand.state() == before
 
 
+@pytest.mark.slow
 def test_an_audit_file_owned_by_root_is_reported_and_does_not_block_an_emergency(
     stand: Stand,
 ) -> None:

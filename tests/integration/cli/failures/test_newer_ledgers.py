@@ -9,6 +9,8 @@ import pytest
 from tests.integration.cli.confirmation import on_a_terminal
 from tests.support.stand import Stand
 
+pytestmark = pytest.mark.slow
+
 LEDGER = "rotator/targets/billing-api"
 UPGRADE_MESSAGE = (
     "A newer version of rotator wrote the target's ledger: upgrade rotator on this host."

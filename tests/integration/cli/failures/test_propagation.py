@@ -12,6 +12,8 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.leak_response.propagation import MAX_WAIT_SECONDS
 from tests.support.customers import GROUP, patch
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("billing-api", "search", "chat")
 LOST_DISABLE = {
     "kind": FaultKind.TRUNCATE,

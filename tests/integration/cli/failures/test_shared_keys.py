@@ -6,6 +6,8 @@ import pytest
 
 from tests.support.stand import BLOCKING, CALM, QUICK, Stand, eventually
 
+pytestmark = pytest.mark.slow
+
 
 def shared(stand: Stand, *names: str) -> str:
     """Put one key into the secrets of some applications, and return its hash."""
@@ -42,7 +44,6 @@ def test_every_target_that_shares_a_key_reports_it_from_the_first_plan_on(stand:
     assert stand.call("status").exit_code == 0
 
 
-@pytest.mark.slow
 def test_the_installed_command_keeps_a_key_that_an_application_outside_the_file_uses(
     stand: Stand,
 ) -> None:
@@ -127,7 +128,6 @@ def test_an_emergency_names_the_command_to_run_for_a_target_of_another_configura
     assert stand.sandbox.account.works(stand.served("reports"))
 
 
-@pytest.mark.slow
 def test_the_advice_about_a_blocked_key_works_if_another_file_uses_it(stand: Stand) -> None:
     old = in_two_files(stand, BLOCKING)
     assert stand.call("rotate", "chat", "search").exit_code == 0

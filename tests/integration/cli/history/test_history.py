@@ -62,6 +62,7 @@ def test_without_a_name_each_line_has_its_target(rotated: Stand) -> None:
     assert sorted(names) == [*["billing-api"] * 4, "search"]
 
 
+@pytest.mark.slow
 def test_a_killed_rotation_appears_once_recovery_has_determined_its_outcome(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
@@ -159,6 +160,7 @@ def test_an_invalid_since_value_is_rejected(stand: Stand, since: str) -> None:
     assert stand.call("history", "--since", since).exit_code == 2
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_since_takes_a_duration_or_a_date(rotated: Stand) -> None:
     today = (rotated.times().astimezone()).date()
@@ -193,6 +195,7 @@ def test_status_of_a_target_ends_with_its_last_five_events(rotated: Stand) -> No
     assert "recent" not in rotated.run("status").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trail", ["-", "missing/audit.jsonl", "."])
 def test_status_works_without_an_audit_trail(rotated: Stand, trail: str) -> None:
     rotated.write(["billing-api"], audit=trail if trail == "-" else str(rotated.folder / trail))

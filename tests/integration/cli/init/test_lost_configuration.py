@@ -105,6 +105,7 @@ def test_one_customers_console_limit_does_not_become_the_limit_of_a_recovered_gr
     assert load(newcomer.file).groups[0].key.limit == 5.0
 
 
+@pytest.mark.slow
 def test_a_recovered_group_with_a_lifetime_limit_gets_a_comment_and_a_warning(newcomer):
     bearer = f"Bearer {newcomer.sandbox.management_key}"
     for key in newcomer.sandbox.account.all_keys():

@@ -116,6 +116,7 @@ def test_a_day_gets_one_record_and_only_from_a_complete_listing(stand) -> None:
     assert stand.call(*RULE, "1d").exit_code == 0
 
 
+@pytest.mark.slow
 def test_an_old_key_that_is_enabled_after_the_days_record_is_recorded_too(stand) -> None:
     stand.write([])
     key = make_key(stand, "notebook")
@@ -208,6 +209,7 @@ def test_a_mistaken_period_says_how_to_write_a_year(stand) -> None:
         assert "365d for a year" in stand.call(*RULE, period).stderr
 
 
+@pytest.mark.slow
 def test_a_clean_quarter_passes_with_its_evidence_despite_a_later_breach(stand) -> None:
     stand.write([])
     run_and_wait(stand, 20)

@@ -200,6 +200,7 @@ def test_failing_keys_are_named_and_do_not_stop_the_rule(
     assert (run(stand, hours=1), set(limits(stand).values())) == (0, {50})
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("instant_sleep")
 @pytest.mark.parametrize("is_scheduled", [False, True])
 def test_the_rule_waits_out_a_rate_limit(stand: Stand, sent, is_scheduled) -> None:
@@ -213,6 +214,7 @@ def test_the_rule_waits_out_a_rate_limit(stand: Stand, sent, is_scheduled) -> No
     assert set(limits(stand).values()) == {50}
 
 
+@pytest.mark.slow
 def test_each_capped_key_is_listed_once_in_a_daily_notification(stand: Stand, sent) -> None:
     set_rule(stand, *DISABLING)
     names = ("first", "second", "third")
@@ -227,6 +229,7 @@ def test_each_capped_key_is_listed_once_in_a_daily_notification(stand: Stand, se
     ]
 
 
+@pytest.mark.slow
 def test_one_notification_replaces_the_one_about_the_whole_limit(stand: Stand, sent) -> None:
     set_rule(stand, "--over-limit", "disable")
     zero = make_key(stand, "zero", limit=0)
@@ -247,6 +250,7 @@ def test_status_names_an_exhausted_key_without_a_rule(stand: Stand, sent) -> Non
     assert [key["name"] for key in stand.document("status")["stopped_keys"]] == ["spent"]
 
 
+@pytest.mark.slow
 def test_keys_enable_lasts_until_the_reset(stand: Stand, sent) -> None:
     _, key = disable_at_limit(stand)
     stand.call("keys", "enable", key)
@@ -265,6 +269,7 @@ def revoke(stand: Stand, monkeypatch, command: str, value: str, key: str):
     return stand.call("keys", "disable", key)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("instant_sleep")
 @pytest.mark.parametrize("command", ["leaked", "keys disable"])
 def test_a_revocation_cancels_the_enabling_or_fails(
@@ -315,6 +320,7 @@ def test_a_restored_backup_enables_no_key_that_was_revoked_since(embedded) -> No
     assert f"keys enable {key[:12]}" in embedded.call("status").stdout
 
 
+@pytest.mark.slow
 def test_a_key_that_was_disabled_after_the_backup_is_reported(embedded, monkeypatch) -> None:
     monkeypatch.setattr(SystemClock, "now", lambda _: embedded.times())
     messages = []
@@ -380,6 +386,7 @@ def test_a_configuration_without_the_rule_only_enables_keys_on_time(stand: Stand
     assert (is_disabled(stand, key), limits(stand)["runaway"]) == (False, 50)
 
 
+@pytest.mark.slow
 def test_an_idle_run_makes_no_request_for_the_rule(stand: Stand) -> None:
     def count_requests() -> int:
         run(stand)
@@ -430,6 +437,7 @@ def test_a_typo_in_the_file_does_not_bring_back_the_daemons_first_rule(
         assert wait_for_limit("after") == 500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--revoke",)])
 def test_the_rule_needs_no_access_to_a_removed_targets_secret(stand: Stand, options) -> None:
     stand.write(("billing-api", "gone"))

@@ -6,6 +6,8 @@ import base64
 import json
 import re
 
+import pytest
+
 from rotator.cli.commands.leaked.input_reader import MAX_INPUT_BYTES
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.leaked.harness import hashed, leaked, on_a_terminal, works
@@ -29,6 +31,7 @@ def test_a_whole_paste_is_read_and_a_hash_in_it_is_confirmed_separately(stand: S
     assert not any(key[12:-4] in shown for key in (first, second))
 
 
+@pytest.mark.slow
 def test_a_hash_next_to_a_key_is_listed_and_stopped_only_with_include_hashes(stand: Stand) -> None:
     key, healthy = two_served_keys(stand)
     checksum = hashed("a file")
@@ -54,6 +57,7 @@ def test_a_hash_next_to_a_key_is_listed_and_stopped_only_with_include_hashes(sta
     assert works(stand, stand.value("search"))
 
 
+@pytest.mark.slow
 def test_a_key_without_its_prefix_is_stopped_and_not_printed(stand: Stand) -> None:
     first, second = two_served_keys(stand)
     for key, beside in ((first, ""), (second, first)):

@@ -36,6 +36,7 @@ def test_a_served_key_is_replaced_and_the_other_old_keys_keep_their_grace(stand:
     assert works(stand, older)
 
 
+@pytest.mark.slow
 def test_a_leaked_key_that_is_put_back_is_not_enabled_again(stand: Stand) -> None:
     stand.call("run", "--once")
     leaked_key = stand.value()
@@ -47,6 +48,7 @@ def test_a_leaked_key_that_is_put_back_is_not_enabled_again(stand: Stand) -> Non
     assert works(stand, stand.value())
 
 
+@pytest.mark.slow
 def test_a_leaked_old_key_is_disabled_and_no_other_key_changes(stand: Stand) -> None:
     stand.call("run", "--once")
     values = [stand.value()]
@@ -63,6 +65,7 @@ def test_a_leaked_old_key_is_disabled_and_no_other_key_changes(stand: Stand) -> 
     assert "OpenRouter already rejects the key. It is an old key of billing-api." in again.stdout
 
 
+@pytest.mark.slow
 def test_a_key_that_several_targets_serve_is_replaced_in_each(stand: Stand) -> None:
     names = ("billing-api", "search", "chat")
     stand.write(names)
@@ -95,6 +98,7 @@ def test_a_customers_key_is_replaced_and_the_customer_named(stand: Stand) -> Non
     assert works(stand, value_of_acme(stand))
 
 
+@pytest.mark.slow
 def test_a_suspended_customers_leaked_key_stays_disabled_after_resuming(stand: Stand) -> None:
     stand.write(more=GROUP)
     stand.call("customer", "add", "acme")
@@ -107,6 +111,7 @@ def test_a_suspended_customers_leaked_key_stays_disabled_after_resuming(stand: S
     assert works(stand, value_of_acme(stand))
 
 
+@pytest.mark.slow
 def test_a_suspended_customers_leaked_old_key_does_not_affect_the_served_key(stand: Stand) -> None:
     stand.write(more=GROUP)
     stand.call("customer", "add", "acme")
@@ -131,6 +136,7 @@ def test_a_hold_does_not_block_the_leak_response(stand: Stand) -> None:
     assert works(stand, stand.value())
 
 
+@pytest.mark.slow
 def test_on_a_terminal_it_asks_and_shows_nothing_of_the_key(stand: Stand) -> None:
     stand.call("run", "--once")
     leaked_key = stand.value()
@@ -186,6 +192,7 @@ def test_an_unknown_key_is_disabled(stand: Stand) -> None:
     assert works(stand, stand.value())
 
 
+@pytest.mark.slow
 def test_a_target_of_another_configuration_with_the_same_state_gets_a_new_key(stand: Stand) -> None:
     stand.write(("billing-api", "search"))
     leaked_key = stand.make_key("notebook")
@@ -202,6 +209,7 @@ def test_a_target_of_another_configuration_with_the_same_state_gets_a_new_key(st
     assert works(stand, stand.value("search"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("made_by", ["rotator", "a person"])
 def test_without_permission_to_read_other_ledgers_the_other_configuration_gets_advice(
     stand: Stand, made_by: str
@@ -273,6 +281,7 @@ def test_the_key_is_disabled_even_if_no_replacement_can_be_created(
     assert not works(stand, leaked_key)
 
 
+@pytest.mark.slow
 def test_other_targets_get_a_new_key_even_if_one_secret_cannot_be_written(
     stand: Stand,
 ) -> None:
@@ -481,6 +490,7 @@ def test_a_report_with_several_keys_stops_each(stand: Stand) -> None:
     assert works(stand, stand.value())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known_to", ["the ledger", "the trail"])
 @pytest.mark.usefixtures("fixed_date")
 def test_each_key_in_an_alert_is_reported_with_its_owner_and_deletion_date(

@@ -71,6 +71,7 @@ def test_a_leaked_key_is_stopped_if_the_first_address_of_both_services_is_unresp
     assert works(stand, stand.value())
 
 
+@pytest.mark.slow
 def test_a_leaked_key_is_stopped_once_the_private_ca_is_configured(
     stand: Stand, leaked_key: str, behind_tls: tuple[Tls, Tls]
 ) -> None:
@@ -84,6 +85,7 @@ def test_a_leaked_key_is_stopped_once_the_private_ca_is_configured(
     assert not works(stand, leaked_key)
 
 
+@pytest.mark.slow
 def test_a_leaked_key_is_stopped_once_the_proxy_password_is_correct(
     stand: Stand, leaked_key: str, behind_tls: tuple[Tls, Tls]
 ) -> None:

@@ -159,6 +159,7 @@ def test_a_key_that_was_deleted_in_the_console_is_rejected(stand: Stand) -> None
     assert stand.served() == new
 
 
+@pytest.mark.slow
 def test_a_key_whose_delete_failed_once_is_rejected(stand: Stand) -> None:
     stand.write(policy=QUICK)
     stand.call("run", "--once")

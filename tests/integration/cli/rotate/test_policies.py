@@ -12,6 +12,8 @@ from rotator.sandbox.openrouter import key_hash
 from tests.support.policies import EMERGENCY, TAGS, adopt, newest, output
 from tests.support.stand import Stand
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_new_key_gets_policies_of_every_type_and_tags_despite_a_conflict(stand: Stand) -> None:
     account, old = stand.sandbox.account, adopt(stand, tags=TAGS)
@@ -136,7 +138,6 @@ def test_a_rotation_without_policies_takes_7_calls_to_vault_and_3_to_openrouter(
     assert first["openrouter"] == 3 + 4 + (4 if available else 1), "the shared reads"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", ["*/guardrails/assignments/*", "*/guardrails/policies/*"])
 def test_a_firewalls_403_is_not_taken_for_a_missing_permission(stand: Stand, path: str) -> None:
     account, old = stand.sandbox.account, adopt(stand)

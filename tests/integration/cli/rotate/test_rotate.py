@@ -307,6 +307,7 @@ def test_a_manual_rotation_is_audited_with_its_operator(stand: Stand) -> None:
     )
 
 
+@pytest.mark.slow
 def test_rotate_all_next_to_a_daemon_continues_after_a_target_with_an_unreadable_ledger(
     stand: Stand,
 ) -> None:

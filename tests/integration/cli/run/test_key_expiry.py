@@ -106,6 +106,7 @@ def test_access_ends_on_the_configured_day(
     assert served_keys_report(stand, code=0, state="ok") == "one target with a working key"
 
 
+@pytest.mark.slow
 def test_check_reports_access_that_release_3_would_have_let_expire(
     stand: Stand, advance_clock: AdvanceClock
 ) -> None:

@@ -104,6 +104,7 @@ def test_the_alert_about_an_exempt_key_says_what_a_rotation_does(stand: Stand, s
     assert "old key can still spend until it is disabled" in sent[0]
 
 
+@pytest.mark.slow
 def test_an_exempt_key_is_reported_once_in_each_period(stand: Stand, sent) -> None:
     stand.write(policy='every = "365d"', more=NOTIFY)
     limit = 'key = { limit = 50, limit_reset = "monthly" }\n'
@@ -196,6 +197,7 @@ def test_the_daemon_reports_unmanaged_keys_from_resyncs_and_listings(stand: Stan
     assert names == [["first"], ["second"]]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("sent")
 def test_a_postponement_outlasts_delete_version_after(stand: Stand) -> None:
     value = serve_old_key(stand)
@@ -206,6 +208,7 @@ def test_a_postponement_outlasts_delete_version_after(stand: Stand) -> None:
     assert stand.value() == value
 
 
+@pytest.mark.slow
 def test_the_keys_that_remove_has_kept_are_reported_as_unmanaged(stand: Stand, sent) -> None:
     stand.write(more=NOTIFY)
     turn_on_warnings(stand)
@@ -258,6 +261,7 @@ def spend_on_a_deleted_key(stand: Stand, amount: float) -> None:
     stand.sandbox.account.set_deleted(hashlib.sha256(value.encode()).hexdigest())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("withheld", [set(), {"/activity"}], ids=["activity", "no activity"])
 def test_spending_that_no_listing_shows_is_forecast_across_a_purchase(
     stand: Stand, sent, withheld
@@ -301,6 +305,7 @@ def test_the_credits_are_forecast_on_the_first_day(stand: Stand, sent, process) 
         assert (run(stand), ["credits" in text for text in sent]) == (0, [True])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("owner", ["target", "unmanaged"])
 def test_a_surge_that_begins_at_noon_is_notified_once_despite_a_limit(
     stand: Stand, sent, owner

@@ -11,7 +11,7 @@ from tests.integration.daemon.harness import WATCH_EVERY_SECOND, running, wait_u
 from tests.support.customers import GROUP, key_of
 from tests.support.stand import FIELD, Stand, eventually
 
-pytestmark = pytest.mark.usefixtures("fixed_date")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("fixed_date")]
 
 SHARED = ("billing-api", "payroll", "search")
 
@@ -47,7 +47,6 @@ def test_a_deleted_keys_spending_counts_against_the_limit_and_in_the_report(
     assert (stopped["hash"], stopped["limit"]) == (new["hash"], 2.5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("deleted", ["while the daemon runs", "after it has stopped"])
 def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_is_deleted(
     stand: Stand, deleted: str

@@ -80,6 +80,7 @@ def test_the_account_has_the_last_30_completed_days_with_byok_apart(stand):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deletion", ["by rotator", "in the console", "with an empty response"])
 def test_a_target_joins_its_keys_and_a_deleted_key_affects_only_its_own_days(stand, deletion):
     stand.sandbox.account.deviations.deleted_key_activity_empty = "empty" in deletion
@@ -122,6 +123,7 @@ def test_the_days_of_keys_that_the_ledger_has_forgotten_are_not_zero(stand):
     assert dict.fromkeys(charged).items() <= amounts.items()
 
 
+@pytest.mark.slow
 def test_the_days_of_a_key_that_only_a_lost_ledger_knew_are_not_zero(stand):
     stand.write(policy=QUICK)
     stand.call("run", "--once")

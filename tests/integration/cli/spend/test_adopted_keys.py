@@ -58,6 +58,7 @@ def test_a_confirmed_limit_is_enforced_but_not_by_a_process_with_the_previous_li
     assert "not enforced" not in run(stand, "status")
 
 
+@pytest.mark.slow
 def test_after_a_reset_only_a_confirmation_ends_the_exemption(stand, key, advance_clock):
     advance_clock(timedelta(days=20))
     run(stand, "add", "--yes", "--name", "billing", "--every", "300d")
@@ -68,6 +69,7 @@ def test_after_a_reset_only_a_confirmation_ends_the_exemption(stand, key, advanc
     assert record_of(stand, key)["limit"] == 50
 
 
+@pytest.mark.slow
 def test_an_earlier_month_is_found_under_the_former_name(stand, key, advance_clock):
     month = f"{stand.times():%Y-%m}"
     advance_clock(timedelta(days=20))
@@ -80,6 +82,7 @@ def test_an_earlier_month_is_found_under_the_former_name(stand, key, advance_clo
     assert "spent $60" in output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["billing", "invoices"])
 @pytest.mark.parametrize("is_exempt", [True, False])
 def test_the_preview_knows_the_ledger_of_a_removed_target(stand, key, name, is_exempt):

@@ -79,6 +79,7 @@ def test_the_rows_of_this_month_are_those_of_its_final_report(stand, keys, end_m
     assert "2026-12: these keys spent at least $72." in lines
 
 
+@pytest.mark.slow
 def test_a_finished_week_has_the_rows_too(stand, keys, advance_clock):
     advance_clock(timedelta(days=7))
     stand.sandbox.account.spend(keys["notebook"], 1)
@@ -86,6 +87,7 @@ def test_a_finished_week_has_the_rows_too(stand, keys, advance_clock):
     assert read_key_amounts(stand, "--last-week") == ROWS
 
 
+@pytest.mark.slow
 def test_a_finished_month_lists_unmanaged_keys_but_not_as_invoice_lines(stand, keys, end_month):
     end_month()
     document = stand.document("spend", *DECEMBER)
@@ -110,6 +112,7 @@ def test_a_name_or_a_share_selects_rows(stand, keys):
     assert read_key_amounts(stand, "--over", "50") == [("capped", "other_key", 1.5)]
 
 
+@pytest.mark.slow
 def test_a_key_whose_name_is_lost_is_in_the_unattributed_rest(stand, keys, end_month):
     stand.sandbox.vault.write(NAMES, {"keys": "damaged"})
     expected = [ROWS[0], ("(unattributed)", "unattributed", 20.0), *ROWS[2:]]
@@ -126,6 +129,7 @@ def test_rounding_leaves_no_rest(stand, end_month):
     assert {row["kind"] for row in read_key_rows(stand, *DECEMBER)} == {"other_key"}
 
 
+@pytest.mark.slow
 def test_a_period_is_not_closed_while_the_names_cannot_be_read(stand, keys, end_month):
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/key-names", count=None))
     end_month()
@@ -186,6 +190,7 @@ def test_a_name_survives_a_restore_and_a_move(embedded):
     assert read_key_amounts(embedded)[0] == ("intern", "other_key", 20.0)
 
 
+@pytest.mark.slow
 def test_an_uninstall_removes_the_names(stand, keys):
     assert NAMES in stand.sandbox.vault.secrets
     assert stand.call("uninstall", "--yes").exit_code == 0

@@ -43,6 +43,7 @@ def test_the_spending_from_before_an_import_counts(stand, advance_clock):
     assert read_lifetimes(stand) == {"customers/acme": 30}
 
 
+@pytest.mark.slow
 def test_it_is_unknown_if_a_key_was_deleted_before_any_reading(stand):
     add_acme(stand)
     stand.call("rotate", "acme")

@@ -49,6 +49,7 @@ def test_the_current_month_agrees_with_its_final_report(removed: Stand) -> None:
     assert spent_by_name(removed) == {"other": 0.0}
 
 
+@pytest.mark.slow
 def test_a_removed_customer_is_reported_after_the_key_is_deleted(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -67,6 +68,7 @@ def test_a_removed_customer_is_reported_after_the_key_is_deleted(
     assert spent_by_name(stand, "--by", "customer") == {"customers/acme": 9.0}
 
 
+@pytest.mark.slow
 def test_a_removed_target_is_not_counted_twice_without_the_readings_of_keys(removed: Stand) -> None:
     removed.write([])
     removed.sandbox.account.delete_key(

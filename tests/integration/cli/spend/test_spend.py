@@ -187,6 +187,7 @@ def test_an_invalid_or_unavailable_report_request_is_an_error(
     assert expected_message in " ".join(result.stderr.split())
 
 
+@pytest.mark.slow
 def test_a_single_customers_report_shows_spending_against_the_limit(stand: Stand) -> None:
     stand.write(more=GROUP)
     for name in ("acme", "bolt"):

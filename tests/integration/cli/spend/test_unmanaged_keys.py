@@ -38,6 +38,7 @@ def test_each_unmanaged_key_has_a_row_with_its_limit(account) -> None:
     assert "notebook" not in text
 
 
+@pytest.mark.slow
 def test_the_outputs_for_invoices_have_no_unmanaged_keys(account) -> None:
     def report():
         views = (NAME, "--by customer", "--by group")

@@ -64,6 +64,7 @@ def test_status_and_check_warn_if_rotator_has_not_run_recently(stand: Stand) -> 
     assert checked["warning"]
 
 
+@pytest.mark.slow
 def test_status_warns_that_old_keys_stay_enabled_if_only_manual_rotations_have_run(
     stand: Stand,
 ) -> None:
@@ -115,6 +116,7 @@ def test_after_a_failed_upgrade_status_shows_the_daemon_that_kept_running(stand:
         assert "rotator is running on" in stand.call("status").stdout
 
 
+@pytest.mark.slow
 def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:

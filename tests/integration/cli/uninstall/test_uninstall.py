@@ -77,6 +77,7 @@ def test_an_old_key_that_another_target_serves_is_not_listed_for_deletion(stand:
     assert [line.split() for line in lines if key[:12] in line] == [["billing", key, "shared"]]
 
 
+@pytest.mark.slow
 def test_an_old_key_that_was_put_back_does_not_block_the_uninstall(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -114,6 +115,7 @@ def test_a_daemon_of_an_earlier_release_may_run_unseen(stand: Stand) -> None:
     assert "0.3.0" not in stand.call("uninstall", "--dry-run").stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["spend/last-run", "targets/billing", "installation"])
 @pytest.mark.parametrize("effect", [True, False])
 def test_an_interrupted_uninstall_can_be_run_again(
@@ -168,6 +170,7 @@ def test_old_keys_are_retired_by_the_usual_rules(
     }
 
 
+@pytest.mark.slow
 def test_uninstall_lists_what_will_no_longer_be_managed(stand: Stand) -> None:
     group = """
 [[group]]

@@ -44,6 +44,7 @@ def test_a_usage_error_says_what_to_run_instead(words, advice):
     assert advice in result.stderr
 
 
+@pytest.mark.slow
 def test_a_customer_id_names_its_target_unless_a_configured_target_has_that_name(stand: Stand):
     stand.write(["search"], more=GROUP)
     stand.call("customer", "add", "acme", "search")
@@ -76,6 +77,7 @@ def test_an_id_in_two_groups_is_ambiguous(stand: Stand):
     assert "name customers/acme or team/acme" in result.stderr
 
 
+@pytest.mark.slow
 def test_an_id_names_the_serving_target_of_a_customer_who_moved_between_groups(stand: Stand):
     stand.write([], more=GROUP + GROUP.replace("customers", "team"))
     stand.call("customer", "add", "customers/acme")
@@ -96,6 +98,7 @@ def test_an_id_is_found_in_the_list_or_the_roster_without_a_second_load(stand: S
     assert (sorted(names), len(reads)) == (["customers/new", "customers/unlisted"], 1)
 
 
+@pytest.mark.slow
 def test_a_dry_run_predicts_the_rotation_and_changes_nothing(stand: Stand):
     stand.write(["billing-api", "held", "foreign"], more=GROUP)
     stand.put("not of this account", "foreign")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from rich.cells import cell_len
 
 from rotator.sandbox.faults import Fault, FaultKind
@@ -78,6 +79,7 @@ def test_a_rotation_that_needs_no_manual_restart_names_the_rollback(stand) -> No
     assert "`rotator rollback billing-api`" in capture_terminal(stand, "rotate", "billing-api")
 
 
+@pytest.mark.slow
 def test_check_begins_with_its_result_and_its_warnings_and_names_every_check(stand) -> None:
     stand.call("rotate", "billing-api")
     checks = stand.document("check")["checks"]

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from copy import deepcopy
 
+import pytest
+
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.customers import GROUP, key_of, patch
 from tests.support.stand import Stand
+
+pytestmark = pytest.mark.slow
 
 
 def list_unaccounted(stand: Stand) -> list[tuple[str, str, list[str]]]:

@@ -26,6 +26,8 @@ from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer, free_port
 from tests.support.stand import FIELD, Stand, eventually
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass(frozen=True, slots=True)
 class Role:
@@ -259,7 +261,6 @@ def test_check_shows_the_expiry_of_the_secret_id_or_warns_that_it_is_unknown(
     assert "rotator vault-policy" in unknown["detail"]
 
 
-@pytest.mark.slow
 def test_the_secret_id_of_the_documented_recipe_lives_90_days(
     role: Role, real_vault: VaultServer, vault_binary: Path, prefix: str, tmp_path: Path
 ) -> None:
@@ -308,7 +309,6 @@ def test_runs_notify_once_in_the_last_quarter_of_a_secret_id_unless_its_lookup_i
     assert command in receiver.messages[0]["message"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "days", "notifications"),
     [

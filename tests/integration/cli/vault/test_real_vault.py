@@ -5,6 +5,8 @@ from __future__ import annotations
 import hashlib
 import json
 
+import pytest
+
 from tests.integration.cli.vault.harness import prepared
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, FIELD, QUICK, Stand, eventually
@@ -38,6 +40,7 @@ def test_check_prints_each_missing_capability_as_a_policy_line(
     admin.adapter.close()
 
 
+@pytest.mark.slow
 def test_the_capabilities_that_check_requires_suffice_for_a_full_key_lifecycle(
     stand: Stand, real_vault: VaultServer
 ) -> None:
@@ -64,6 +67,7 @@ def test_the_capabilities_that_check_requires_suffice_for_a_full_key_lifecycle(
     admin.adapter.close()
 
 
+@pytest.mark.slow
 def test_a_rollback_takes_the_value_from_an_older_version_and_rejects_a_destroyed_one(
     stand: Stand, real_vault: VaultServer
 ) -> None:

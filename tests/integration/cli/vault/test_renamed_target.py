@@ -86,6 +86,7 @@ def test_a_return_to_the_former_name_keeps_what_happened_in_between(
     assert stand.sandbox.account.works(stand.served("shop"))
 
 
+@pytest.mark.slow
 def test_removing_a_renamed_target_does_not_revive_its_former_ledger(fixed_date, stand):
     stand.write(["shop", "other"], policy='every = "30d"\ngrace = "1d"')
     run(stand, "run", "--once")

@@ -12,7 +12,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import ApiError, keys
 from tests.support.stand import FIELD, ORGANIZATION_ID
 
-pytestmark = pytest.mark.usefixtures("fixed_date", "instant_sleep")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("fixed_date", "instant_sleep")]
 
 OPTIONAL_ROUTES = (
     "/workspaces",
@@ -133,7 +133,6 @@ def test_a_personal_account_of_unknown_type_rotates_and_loses_nothing(user):
     user.run("status")
 
 
-@pytest.mark.slow
 @pytest.mark.organization
 @pytest.mark.parametrize(
     ("rejected", "report"),
@@ -217,7 +216,6 @@ def rotate_or_explain(user, route):
     assert user.account.works(application_key(user)["hash"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("organization_id", [None, ORGANIZATION_ID])
 @pytest.mark.parametrize(
     ("route", "kind", "status"),
@@ -304,7 +302,6 @@ def test_an_account_that_reports_last_use_gets_no_advice(user, spent):
     assert "last_used_at" not in user.add(user.env) + user.run("check")
 
 
-@pytest.mark.slow
 def test_the_reported_delay_of_a_revocation_fails_neither_selftest_nor_leaked(user):
     user.account.deviations.propagation_seconds_missing = True
     user.account.deviations.unreported_propagation_seconds = 66

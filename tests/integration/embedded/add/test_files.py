@@ -300,6 +300,7 @@ def test_a_failure_leaves_the_configuration_as_it_was(user, monkeypatch):
     assert len(list(user.store.glob("secret/*"))) == 2
 
 
+@pytest.mark.slow
 def test_concurrent_commands_keep_each_others_targets(user):
     user.stand.path = user.home / "config.toml"
     environment = {name: os.environ[name] for name in ("HOME", "OPENROUTER_MANAGEMENT_KEY")}

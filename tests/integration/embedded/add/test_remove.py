@@ -81,6 +81,7 @@ def test_the_old_keys_of_a_deleted_application_retire_only_after_remove(user):
     assert working(user) == {user.hash(user.key), served}
 
 
+@pytest.mark.slow
 def test_the_last_delivered_key_is_kept_while_its_application_awaits_a_restart(user):
     delivered = add_shop(user)
     user.write("shop/broken", "")
@@ -94,6 +95,7 @@ def test_the_last_delivered_key_is_kept_while_its_application_awaits_a_restart(u
     assert working(user) == {user.hash(user.key), delivered, served}
 
 
+@pytest.mark.slow
 def test_an_old_key_in_a_file_is_kept_until_the_file_is_gone_and_remove_is_repeated(user):
     user.add(user.env)
     served = rotate(user, "billing")
@@ -109,6 +111,7 @@ def test_an_old_key_in_a_file_is_kept_until_the_file_is_gone_and_remove_is_repea
     assert working(user) == {served}
 
 
+@pytest.mark.slow
 def test_revoke_disables_every_key_that_no_other_target_uses(user):
     user.add(user.env)
     first = add_shop(user)
@@ -271,6 +274,7 @@ def assert_quiet_for_weeks(user):
     user.run("status")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("one_clock")
 @pytest.mark.parametrize("cause", ["on hold", "last key that was delivered", "still in use"])
 def test_a_kept_key_is_neither_disabled_nor_reported_until_it_is_revoked(user, cause):
@@ -292,6 +296,7 @@ def test_a_kept_key_is_neither_disabled_nor_reported_until_it_is_revoked(user, c
     assert not working(user)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("one_clock")
 def test_adding_a_target_again_names_its_former_files_and_retires_its_kept_keys(user):
     weekly = user.write("weekly/.env", user.env.read_text())
@@ -316,6 +321,7 @@ def test_the_expiry_of_a_kept_key_is_stated(user):
     assert f"expires on {expiry:%Y-%m-%d}" in user.run("remove", "shop", "--yes")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("one_clock")
 @pytest.mark.parametrize("disables", [False, True])
 def test_a_limit_that_rotator_lowered_is_restored_once_and_no_key_is_enabled(user, disables):
@@ -351,6 +357,7 @@ def test_a_limit_that_the_operator_lowered_stays(user):
     assert user.stand.issued()[key]["limit"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("one_clock")
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_an_add_that_published_no_key_leaves_the_replaced_key_alone(user, monkeypatch, is_killed):
@@ -373,6 +380,7 @@ def test_an_add_that_published_no_key_leaves_the_replaced_key_alone(user, monkey
     user.run("status")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("one_clock")
 def test_a_replaced_key_is_kept_if_the_push_of_its_successor_failed(user):
     user.add("--name", "ci", "--push", "false", "--replaces", user.hash(user.key), code=3)
@@ -390,6 +398,7 @@ def test_a_replaced_key_retires_although_the_first_run_also_replaces_its_success
     assert user.hash(user.key) not in working(user)
 
 
+@pytest.mark.slow
 def test_a_restore_recreates_the_file_of_a_kept_key_but_not_of_a_revoked_key(user):
     user.add(user.env)
     add_shop(user)

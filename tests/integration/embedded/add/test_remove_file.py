@@ -51,6 +51,7 @@ def test_the_shared_key_in_a_removed_file_is_disabled_at_the_stated_date(user, m
     assert user.keys_in(blog) == [user.key]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_shared", [True, False])
 def test_the_advice_about_a_deleted_application_ends_the_problem(user, is_shared):
     user.add(user.env, "--restart", "echo >> restarts")

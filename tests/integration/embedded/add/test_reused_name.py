@@ -9,7 +9,7 @@ from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
 from rotator.errors import STORE, TransientError
 from tests.support.stand import FIELD
 
-pytestmark = pytest.mark.usefixtures("fixed_date", "instant_sleep")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("fixed_date", "instant_sleep")]
 
 
 @pytest.fixture
@@ -41,7 +41,6 @@ def lose_and_restore_store(user):
     return user.run("store", "restore", backup, "--yes")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["rotate legacy", "remove legacy --yes"])
 def test_the_new_target_neither_claims_nor_revokes_a_key_of_the_renamed_one(user, marked, command):
     reuse_name(user)

@@ -16,6 +16,8 @@ from tests.unit.engine.harness import PATH, POLICY, target
 from tests.unit.engine.invariants import FIELD
 from tests.unit.engine.year import Year
 
+pytestmark = pytest.mark.slow
+
 AT = datetime(2026, 12, 22, 15, tzinfo=UTC)
 """When the new release starts, a few minutes after release 1 wrote its ledger."""
 
@@ -63,7 +65,6 @@ class Upgraded(Year):
         return pytest.approx(per_hour * ((self.now - AT) / timedelta(hours=1)), abs=per_hour)
 
 
-@pytest.mark.table
 @pytest.mark.parametrize(
     ("limit", "spent"),
     [(None, (15.0, 0.0, 0.0)), (100.0, (15.0, 0.0, 0.0)), (10.0, (6.0, 7.0, 0.0))],
@@ -118,7 +119,6 @@ def test_the_spending_of_a_release_1_key_is_in_the_reports() -> None:
     )
 
 
-@pytest.mark.slow
 def test_a_month_later_the_ledger_has_no_migration_fields_left() -> None:
     life = Upgraded(None)
     life.run_until(AT + timedelta(days=45))

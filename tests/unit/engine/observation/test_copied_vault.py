@@ -6,6 +6,8 @@ import copy
 import itertools
 from datetime import timedelta
 
+import pytest
+
 from rotator.core.keys.model import IssuedKey
 from rotator.core.reasons import Reason
 from rotator.events import TargetAttention
@@ -132,6 +134,7 @@ def test_a_key_that_another_process_creates_during_a_listing_is_not_untracked() 
     assert reported_untracked_keys(harness) == []
 
 
+@pytest.mark.slow
 def test_a_key_from_a_delayed_abandoned_create_is_an_orphan_and_not_untracked() -> None:
     harness = running_harness()
     harness.clock.advance(9 * HOUR + timedelta(minutes=1))

@@ -107,6 +107,7 @@ def test_a_key_that_still_spends_at_the_deadline_is_blocked_and_its_use_is_shown
     assert shown.key.last_used_at == drain.published + 8 * DAY - 15 * MINUTE
 
 
+@pytest.mark.slow
 def test_a_key_that_keeps_spending_is_recorded_less_and_less_often():
     drain = DrainScenario()
     drain.requests = [hours * HOUR for hours in range(1, 5 * 24)]

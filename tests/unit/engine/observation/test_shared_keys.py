@@ -87,6 +87,7 @@ def test_an_old_key_stays_enabled_if_it_is_restored_into_an_unconfigured_field()
     assert SEARCH in finding_messages(harness.run())
 
 
+@pytest.mark.slow
 def test_an_application_outside_of_the_configuration_has_a_grace_period_too() -> None:
     harness, key = harness_with_shared_key()
     rotate(harness)

@@ -402,6 +402,7 @@ def test_a_key_left_behind_in_a_deleted_secret_does_not_block_an_emergency() -> 
     assert not harness.account.accepts(leaked)
 
 
+@pytest.mark.slow
 def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
     harness = serving_harness()
     leaked = harness.served_hash() or ""
