@@ -9,7 +9,7 @@ OpenRouter has no conditional requests, so the checker exempts exactly these rac
 * A request to enable a key outlasted its claim, and took effect after a revocation. The rule must
   then disable the key again.
 * A request took longer than `_LATE_REQUEST_PERIOD`, on a clock that may have been changed. The rule
-  cannot tell its effect from a change in the console.
+  cannot tell its effect from a change in the console, and treats the key as unrevoked from then on.
 * A target received the key after the pass had begun.
 """
 
@@ -119,7 +119,8 @@ class RuleChecker:
         is_forgotten = has_outlasted_claim and delay + self._clock_error > _LATE_REQUEST_PERIOD
         if change == "disable" and not was_off and not is_forgotten:
             self.off_since[key_hash] = now
-        if change == "enable" and (revoked_at := self.revoked_at.get(key_hash)) is not None:
+        revoked_at = self.revoked_at.get(key_hash)
+        if change == "enable" and revoked_at is not None and key_hash not in self._beyond_repair:
             if sent.at >= revoked_at or not has_outlasted_claim:
                 raise BrokenInvariantError(f"a revoked key is enabled: {key_hash[:8]}")
             if is_forgotten:
