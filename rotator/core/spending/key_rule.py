@@ -91,9 +91,9 @@ class KeyRecord:
     @property
     def explains_disabling(self) -> bool:
         """Whether the record says why the key is disabled, or that this is in doubt."""
-        # An untouched record with a time is what remains of a revocation.
-        was_enabled = self.state in (KeyState.ENABLED, KeyState.EXEMPT)
-        return not was_enabled and self.since != MIN_TIMESTAMP
+        if self.state is KeyState.UNTOUCHED:
+            return self.since != MIN_TIMESTAMP  # The time is what remains of a revocation.
+        return self.state not in (KeyState.ENABLED, KeyState.EXEMPT)
 
     def without_claim(self) -> KeyRecord:
         return replace(self, claim="", claimed_until=MIN_TIMESTAMP)

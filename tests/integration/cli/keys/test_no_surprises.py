@@ -215,7 +215,7 @@ def test_leaked_deletes_a_disabled_key_that_this_store_s_rule_has_only_capped(st
     assert stand.issued()[key]["deleted"]
 
 
-@pytest.mark.parametrize("case", ["no limit", "working", "recorded", "of a target"])
+@pytest.mark.parametrize("case", ["no limit", "working", "recorded", "in doubt", "of a target"])
 @pytest.mark.usefixtures("instant_sleep")
 def test_leaked_deletes_no_other_key(stand, monkeypatch, case):
     value, key = disabled_elsewhere(stand, limit=None if case == "no limit" else 50)
@@ -224,6 +224,9 @@ def test_leaked_deletes_no_other_key(stand, monkeypatch, case):
     if case == "recorded":
         stand.sandbox.account.spend(key, 50)
         limit(stand, "--over-limit", "disable")
+    if case == "in doubt":
+        stand.sandbox.account.set_disabled(key, disabled=True)
+        stand.sandbox.vault.write(f"rotator/spend/unmanaged-{key[0]}", {key: "junk"})
     if case == "of a target":
         stand.put(value)
         run(stand)
