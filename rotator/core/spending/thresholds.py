@@ -107,6 +107,10 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
 
     `spent_this_month` is left at 0 for the caller to fill in.
     """
+    return _compute_limit_usage(snapshot, compute_lifetime_spending(snapshot))
+
+
+def _compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None) -> BudgetUsage:
     budget = get_budget_in_force(snapshot)
     served = snapshot.ledger.served
     key = snapshot.find_key(served.hash) if served is not None else None
@@ -116,7 +120,6 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
     if budget is not None and not is_shared_without_limit(snapshot):
         remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
     budget = build_unenforced_budget(snapshot) or budget
-    lifetime_spent = compute_lifetime_spending(snapshot)
     if budget is None or budget.limit_amount == inf:
         return BudgetUsage(remaining=remaining, lifetime_spent=lifetime_spent)
     reset = budget.limit.reset
@@ -315,7 +318,7 @@ def check_nearly_spent(snapshot: Snapshot) -> Finding | None:
     key = snapshot.find_served_key()
     if key is None or key.limit is None or not snapshot.target.is_configured:
         return None
-    usage = compute_budget_usage(snapshot)
+    usage = _compute_limit_usage(snapshot)
     if not is_nearly_spent(usage.spent_against_limit, usage.remaining):
         return None
     left = f"Only {format_money(usage.remaining)} is left."
