@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from rotator.config import Config, parsers
 from rotator.config.generator import DEFAULT_FIELD, is_configurable
@@ -47,14 +47,17 @@ from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 
-_Findings = tuple[
-    list[KeyLocation],
-    Mapping[str, IssuedKey],
-    Installation | None,
-    Mapping[str, Ledger | None],
-    UsageSnapshot | None,
-]
-"""The fields that have keys, the account's keys, the installation, the ledgers, and the usage."""
+
+@dataclass(frozen=True, slots=True)
+class _Findings:
+    """The fields that have keys, the account's keys, and what the store knows about them."""
+
+    locations: list[KeyLocation]
+    keys: Mapping[str, IssuedKey]
+    installation: Installation | None
+    ledgers: Mapping[str, Ledger | None]
+    usage: UsageSnapshot | None
+
 
 _ACCESS_ERRORS = (RejectedError, UnauthorizedError, UnreadableSecretError)
 
@@ -88,9 +91,10 @@ def add_vault_secrets(
     plan = plan_settings(plan, request, config, text)
     result, edited = apply_plan(plan, config, text)
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result, edited)))
-    _, keys, installation, ledgers, usage = findings
-    plan = add_effects(plan, result, ledgers, keys, installation, usage=usage)
-    plan = replace(plan, targets=tuple(_add_first_rotations(plan, result, ledgers)))
+    plan = add_effects(
+        plan, result, findings.ledgers, findings.keys, findings.installation, usage=findings.usage
+    )
+    plan = replace(plan, targets=tuple(_add_first_rotations(plan, result, findings.ledgers)))
     if not plan.has_work:
         for warning in plan.warnings:
             caller.warn(warning)
@@ -209,28 +213,30 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
         usage = None
         with suppress(RejectedError):  # The preview then says that spending may be missing.
             _, usage = read_stored_usage(runtime.ledgers)
-        return locations, keys, read_installation(runtime.ledgers), ledgers, usage
+        return _Findings(locations, keys, read_installation(runtime.ledgers), ledgers, usage)
 
 
 def _plan_named(target: Target, findings: _Findings) -> AddPlan:
     """Return a plan that has only an existing target, with the key that it serves."""
-    locations, keys, *_ = findings
-    served = (keys.get(entry.key_hash) for entry in locations if entry.field == target.secret.field)
-    key = next(served, None)
+    served = (entry for entry in findings.locations if entry.field == target.secret.field)
+    key = next((findings.keys.get(entry.key_hash) for entry in served), None)
     return AddPlan((TargetPlan(target.name, target.secret, TargetOrigin.CONFIGURATION, key=key),))
 
 
 def _plan_targets(
     request: AddRequest, config: Config, paths: Sequence[str], findings: _Findings
 ) -> AddPlan:
-    locations, keys, installation, *_ = findings
     configured = {target.secret: target.name for target in config.targets}
     names = {*configured.values(), *(group.name for group in config.groups)}
     plans = []
     warnings: list[str] = []
     for path in paths:
-        found = [entry for entry in locations if entry.secret == path and is_configurable(entry)]
-        targets = propose_targets(found, keys, installation, current_time()).targets
+        found = [
+            entry for entry in findings.locations if entry.secret == path and is_configurable(entry)
+        ]
+        targets = propose_targets(
+            found, findings.keys, findings.installation, current_time()
+        ).targets
         if not targets:
             raise ChangeRefusedError(*_explain_missing_key(path, has_keys=bool(found)))
         for target in targets:
