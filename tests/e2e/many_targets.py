@@ -38,8 +38,8 @@ CACHE_FOR = 1.0
 WAIT = 240.0
 """Extra seconds that a busy machine may need."""
 
-PROVIDER_CALLS = {"create": 4, "remove": 4}
-VAULT_CALLS = {"create": 7, "remove": 11}
+PROVIDER_CALLS = {"create": 4, "remove": 6}
+VAULT_CALLS = {"create": 7, "remove": 12}
 """The request budget for each half of a rotation.
 
 The halves are counted separately, because the next key is created before the old key is deleted if
@@ -294,7 +294,7 @@ def _is_background_request(
         ("GET", "/api/v1/observability/destinations"),
         ("GET", "/api/v1/workspaces"),
         ("GET", "/api/v1/credits"),
-        ("GET", "/api/v1/activity"),  # starts the forecast of the credits
+        ("GET", "/api/v1/activity"),  # of the whole account, which starts the credits' forecast
     }
 
 
@@ -311,6 +311,8 @@ def _target_of(
         return marker.target if marker is not None else None
     if request.route == "/api/v1/key" and request.bearer is not None:
         return owner.get(digest(request.bearer))
+    if request.route == "/api/v1/activity":
+        return owner.get(request.path.partition("api_key_hash=")[2])
     return owner.get(last)
 
 
