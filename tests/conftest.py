@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import gc
 import logging
+import os
 import sys
 import uuid
 import zlib
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -188,8 +190,21 @@ def real_vault(vault_session: VaultServer) -> VaultServer:
 
 @pytest.fixture(scope="session")
 def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int], Path]:
-    """A function that extracts an earlier release from git and returns its directory."""
-    return cache(lambda release: unpack(release, tmp_path_factory.mktemp("released")))
+    """A function that extracts an earlier release from git and returns its directory.
+
+    The workers of a run share that directory, so that Python compiles each release only once.
+    """
+    base = tmp_path_factory.getbasetemp()
+    run_folder = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
+
+    def extract(release: int) -> Path:
+        link = run_folder / f"release-{release}"
+        if not link.exists():
+            with suppress(FileExistsError):  # Another worker was faster.
+                link.symlink_to(unpack(release, tmp_path_factory.mktemp("released")))
+        return link.resolve()
+
+    return extract
 
 
 @pytest.fixture
