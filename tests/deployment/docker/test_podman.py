@@ -11,15 +11,17 @@ from tests.support.stand import ShiftedClock, Stand
 
 # Podman's default limits need CAP_SYS_RESOURCE and a cgroup controller.
 NO_LIMITS = ("--ulimit=host", "--pids-limit=0")
+# Podman would prefer a crun that the machine happens to have to the node's own runtime.
+PODMAN = ("podman", "--runtime=runc")
 
 
 def test_the_image_creates_a_first_key_under_podman(image: str, node: Node, tmp_path: Path) -> None:
-    node.run("podman", "pull", f"docker-daemon:{image}")
+    node.run(*PODMAN, "pull", f"docker-daemon:{image}")
     with node.network(), Sandbox() as sandbox:
         stand = Stand(tmp_path, sandbox, ShiftedClock())
         stand.write(audit="-").chmod(0o644)
         result = node.run(
-            *("podman", "run", "--rm", "--network=host", *HARDENED, *NO_LIMITS),
+            *(*PODMAN, "run", "--rm", "--network=host", *HARDENED, *NO_LIMITS),
             *(f"--env={name}={value}" for name, value in stand.environment.items()),
             *(f"--volume={stand.path}:/etc/rotator/config.toml:ro", image, "run", "--once"),
         )
