@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import IO
 
 from rotator.services.common import connection
-from tests.support.clock import shift_system_clock
+from tests.support.clock import ShiftedClock, shift_system_clock
 
 _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload(["tests.support.forkserver_preload"])
@@ -59,9 +59,8 @@ class ForkedCommand:
         stdin: int | None = None,
         output: tuple[int, int] | None = None,
         prelude: str = "",
-        clock_offset: timedelta = timedelta(),
     ) -> None:
-        """Start the command.
+        """Start the command, at the date of `fixed_date` if the test uses that fixture.
 
         Args:
             stdin: a file descriptor for standard input, instead of a pipe. A terminal also
@@ -69,7 +68,6 @@ class ForkedCommand:
             output: file descriptors for standard output and error. With them the command has no
                 pipes, and its standard input is empty by default.
             prelude: Python code to run before the entry point.
-            clock_offset: how far the command's clock is ahead of the system's.
         """
         self.args = ["rotator", *arguments]
         self.stdin: IO[str] | None = None
@@ -96,7 +94,7 @@ class ForkedCommand:
         )
         self._process = _CONTEXT.Process(
             target=_run,
-            args=(self.args, dict(environment), cwd, streams, prelude, clock_offset),
+            args=(self.args, dict(environment), cwd, streams, prelude, ShiftedClock.offset),
             daemon=True,
         )
         with _EXIT_CODES:

@@ -193,9 +193,7 @@ class Stand:
         offset = ShiftedClock.offset
         # Only a forked command can be given the clock of `fixed_date`.
         if (self.fork or offset) and python is None and can_fork(environment):
-            process = ForkedCommand(
-                argv, environment, self.folder, prelude=prelude, clock_offset=offset
-            )
+            process = ForkedCommand(argv, environment, self.folder, prelude=prelude)
         else:
             assert not offset, "a new interpreter would not have the date of `fixed_date`"
             if prelude:
