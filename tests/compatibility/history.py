@@ -23,6 +23,7 @@ COMMITS = {
     7: "129505c1",  # 0.7.0
     8: "c372e6d4",  # 0.8.0
     9: "55cf10e9",  # 0.9.0
+    10: "f9e4ab7c",  # 0.10.0
 }
 """The last commit of each release."""
 
