@@ -11,20 +11,18 @@ Threads:
   short-lived thread, because that step can wait for Vault.
 * The timer thread (APScheduler's only executor, see `controller.timers`) runs the heartbeat and the
   other timers. It only starts jobs and queues targets, and never calls a service.
-* Each `BackgroundJob` has a thread while it runs: startup, key listing, resync, secret polling,
-  customer sync, token renewal, liveness, the ping, the Vault recovery check and the final save of
-  usage.
-  Different jobs run concurrently, but a job never overlaps with itself.
+* Each background job has a thread while it runs, and `jobs.Job` lists them all. Different jobs run
+  concurrently, but a job never overlaps with itself.
 * The workers (`controller.workers`) reconcile targets. A target has one worker at a time.
 * The notification thread (`notifications`) and the HTTP server's threads read `DaemonState`. The
   notification thread also records there whether its alerts were delivered. A request can start the job in `customer_wakeup`, and queue a reconcile.
 
 Locks:
 
-* `Daemon._configure_lock` serializes updates of the set of targets. It is held during calls to
+* `CustomerSync._lock` serializes updates of the set of targets. It is held during calls to
   Vault and OpenRouter.
 * `CustomerRegistry._lock` serializes syncs of the customer lists, and is also held during such
-  calls. A thread that needs both locks takes `_configure_lock` first.
+  calls. A thread that needs both locks takes `CustomerSync._lock` first.
 * `VaultOutageDetector._lock` lets one thread at a time probe Vault. Any failed call to Vault may
   take it, including one made under the two locks above.
 * `TargetRegistry._lock` protects the registry's entries, `WorkerPool._condition` the task queue,

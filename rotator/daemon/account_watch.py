@@ -19,7 +19,7 @@ from rotator.core.model.snapshot import ProcessIdentity, Snapshot
 from rotator.core.target import Target
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
-from rotator.daemon.jobs import BackgroundJob
+from rotator.daemon.jobs import Job, JobSet
 from rotator.daemon.key_rule import KeyRuleJob
 from rotator.daemon.monitor_results import record_observation
 from rotator.daemon.monitors import AccountObservation
@@ -64,6 +64,7 @@ class AccountWatcher:
     def __init__(
         self,
         state: DaemonState,
+        jobs: JobSet,
         reconciler: Reconciler,
         read_identity: Callable[[], ProcessIdentity],
         sync_customers: Callable[[], object] = lambda: None,
@@ -88,9 +89,9 @@ class AccountWatcher:
         self._resync_retry_pending = False
         self._last_key_counts: dict[str, int] = {}
         self._last_listing_error = ""
-        self.listing_job = BackgroundJob("listing", self._poll_key_listing, state.watchdog)
-        self.resync_job = BackgroundJob("resync", self._run_resync, state.watchdog)
-        self.key_rule_job = KeyRuleJob(state)
+        self.listing_job = jobs.bind(Job.LISTING, self._poll_key_listing)
+        self.resync_job = jobs.bind(Job.RESYNC, self._run_resync)
+        self.key_rule_job = KeyRuleJob(state, jobs)
 
     def _refresh_identity_if_untracked(
         self, context: Context, snapshots: Iterable[Snapshot]

@@ -15,7 +15,7 @@ from rotator.core.target import CustomerRef, Target
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import SettingsState
-from rotator.daemon.jobs import BackgroundJob
+from rotator.daemon.jobs import Job, JobSet
 from rotator.engine.customers.registry import find_customer_list
 
 _PAUSE_SECONDS = 0.3
@@ -47,6 +47,7 @@ class CustomerWakeup:
     def __init__(
         self,
         state: DaemonState,
+        jobs: JobSet,
         reconciler: Reconciler,
         sync_lists: Callable[[Collection[str]], None],
     ) -> None:
@@ -58,7 +59,7 @@ class CustomerWakeup:
         self._requested_versions: dict[str, int] = {}
         self._checked_versions: dict[tuple[str, str], int] = {}
         self._backoffs: dict[str, _Backoff] = {}
-        self.job = BackgroundJob("customer wake-up", self._read_requested_lists, state.watchdog)
+        self.job = jobs.bind(Job.CUSTOMER_WAKEUP, self._read_requested_lists)
 
     def request(self, customer: CustomerRef, list_version: int) -> bool:
         """Start the next step that applies a version of a customer's entry, without blocking.

@@ -1,7 +1,8 @@
-"""Process-wide background jobs, such as the resync, each in a thread of its own.
+"""The daemon's background jobs: what starts each job, and what the shutdown does with it.
 
-APScheduler only triggers these jobs. If it ran them itself, it would skip a run while the previous
-one is in progress, and a hung run would keep the process from exiting.
+Each job runs in a thread of its own, and APScheduler only triggers it. If APScheduler ran the jobs,
+it would skip a run while the previous one is in progress, and a hung run would keep the process from
+exiting.
 """
 
 from __future__ import annotations
@@ -9,12 +10,106 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from enum import Enum, auto
 from math import inf
 
 from rotator.daemon.controller.watchdog import ActivityTracker
 from rotator.errors import ShutdownRequestedError
 
 _log = logging.getLogger(__name__)
+
+
+class Trigger(Enum):
+    """What starts a job regularly. Other code may also request a run of any job."""
+
+    HEARTBEAT = auto()
+    """Every `daemon.heartbeat` while the store is available, if the job is due."""
+    OUTAGE = auto()
+    """Every `daemon.heartbeat` while the store is unavailable."""
+    WATCH = auto()
+    """Every `daemon.watch`."""
+    RESYNC = auto()
+    """Every `daemon.resync`."""
+    REQUEST = auto()
+    """No timer starts the job."""
+
+
+class AtShutdown(Enum):
+    """What `JobSet.shut_down` does with a job."""
+
+    WAIT = auto()
+    """Wait briefly for a run in progress, because the job may write."""
+    ABANDON = auto()
+    """Do not wait, because the job changes nothing in the store or at OpenRouter."""
+    RUN = auto()
+    """Run the job after that wait."""
+
+
+class Job(Enum):
+    """Every background job, with the name of its thread. One trigger starts jobs in this order."""
+
+    STARTUP = "startup", Trigger.REQUEST, AtShutdown.WAIT  # once, by `Daemon.start`
+    STORE_MAINTENANCE = "store maintenance", Trigger.HEARTBEAT, AtShutdown.WAIT
+    MANAGEMENT_KEY = "management key", Trigger.HEARTBEAT, AtShutdown.ABANDON  # until it is read
+    LIVENESS = "liveness", Trigger.HEARTBEAT, AtShutdown.WAIT  # also by `Daemon.close`
+    CUSTOMER_SYNC = "customer sync", Trigger.HEARTBEAT, AtShutdown.WAIT
+    PING = "ping", Trigger.HEARTBEAT, AtShutdown.ABANDON
+    STORE_RECOVERY = "store recovery", Trigger.OUTAGE, AtShutdown.ABANDON
+    LISTING = "listing", Trigger.WATCH, AtShutdown.WAIT
+    SECRETS = "secrets", Trigger.WATCH, AtShutdown.WAIT
+    RESYNC = "resync", Trigger.RESYNC, AtShutdown.WAIT  # also after the start, reloads and outages
+    KEY_RULE = "unmanaged keys", Trigger.REQUEST, AtShutdown.WAIT  # after each listing
+    ACTIVITY = "activity", Trigger.REQUEST, AtShutdown.ABANDON  # after a listing, at most hourly
+    CUSTOMER_WAKEUP = "customer wake-up", Trigger.REQUEST, AtShutdown.WAIT  # by `/allowances`
+    USAGE = "usage", Trigger.REQUEST, AtShutdown.RUN
+
+    def __init__(self, thread_name: str, trigger: Trigger, at_shutdown: AtShutdown) -> None:
+        self.thread_name = thread_name
+        self.trigger = trigger
+        self.at_shutdown = at_shutdown
+
+
+class JobSet:
+    """One daemon's jobs. Each job is bound before the daemon starts, so no lock is needed."""
+
+    def __init__(self, activity_tracker: ActivityTracker) -> None:
+        self._activity_tracker = activity_tracker
+        self._jobs: dict[Job, BackgroundJob] = {}
+        self._is_due: dict[Job, Callable[[], bool]] = {}
+
+    def bind(
+        self,
+        job: Job,
+        work: Callable[[], None],
+        is_due: Callable[[], bool] = lambda: True,
+        *,
+        thread_name: str = "",
+    ) -> BackgroundJob:
+        """Give a job its function. `is_due` runs in the timer thread, so it must not block."""
+        self._jobs[job] = BackgroundJob(
+            thread_name or job.thread_name, work, self._activity_tracker
+        )
+        self._is_due[job] = is_due
+        return self._jobs[job]
+
+    def __getitem__(self, job: Job) -> BackgroundJob:
+        return self._jobs[job]
+
+    def fire(self, trigger: Trigger) -> None:
+        """Start the jobs that have this trigger and are due."""
+        for job in Job:
+            if job.trigger is trigger and self._is_due[job]():
+                self[job].start()
+
+    def shut_down(self, seconds: float) -> None:
+        """Wait up to `seconds` for the running jobs together, and as long for each final job."""
+        awaited = [job for job in Job if job.at_shutdown is AtShutdown.WAIT]
+        for job in awaited:
+            self[job].join(seconds / len(awaited))
+        for job in Job:
+            if job.at_shutdown is AtShutdown.RUN:
+                self[job].start()
+                self[job].join(seconds)
 
 
 class BackgroundJob:

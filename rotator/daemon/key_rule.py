@@ -8,7 +8,7 @@ from collections import deque
 from rotator.core.model.account_problems import ProblemKind
 from rotator.core.spending.key_rule import RuleReport
 from rotator.daemon.controller.state import DaemonState
-from rotator.daemon.jobs import BackgroundJob
+from rotator.daemon.jobs import Job, JobSet
 from rotator.daemon.monitor_results import record_observation
 from rotator.daemon.monitors import AccountObservation
 from rotator.engine.key_rule.enforcer import RuleEnforcer
@@ -18,11 +18,11 @@ from rotator.wiring.removed_limits import RuleReader
 _log = logging.getLogger(__name__)
 
 
-class KeyRuleJob(BackgroundJob):
+class KeyRuleJob:
     """Applies the rule in a thread of its own, so that it delays no listing and no reconcile."""
 
-    def __init__(self, state: DaemonState) -> None:
-        super().__init__("unmanaged keys", self._apply, state.watchdog)
+    def __init__(self, state: DaemonState, jobs: JobSet) -> None:
+        self._job = jobs.bind(Job.KEY_RULE, self._apply)
         self.read_rule = RuleReader(state.config).read
         self._state = state
         self._listings: deque[tuple[AccountListing, bool]] = deque()
@@ -30,12 +30,12 @@ class KeyRuleJob(BackgroundJob):
 
     def submit(self, listing: AccountListing, *, is_resync: bool) -> None:
         self._listings.append((listing, is_resync))
-        self.start()
+        self._job.start()
 
     def continue_pending(self) -> None:
         """Start a pass without a new listing, because a large account is rarely listed."""
         if self._report.pending:
-            self.start()
+            self._job.start()
 
     def _apply(self) -> None:
         state = self._state

@@ -8,7 +8,7 @@ from math import inf
 
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.health import assess_daemon_health
-from rotator.daemon.jobs import BackgroundJob
+from rotator.daemon.jobs import Job, JobSet
 
 _log = logging.getLogger(__name__)
 
@@ -19,25 +19,25 @@ PING_INTERVAL_SECONDS = 300.0
 class PingJob:
     """Pings in a thread of its own, so that a slow server delays nothing else."""
 
-    def __init__(self, state: DaemonState, ping: Callable[[], str]) -> None:
+    def __init__(self, state: DaemonState, jobs: JobSet, ping: Callable[[], str]) -> None:
         """Take a function that pings, and returns why that failed, or ""."""
         self._state = state
         self._ping = ping
-        self._job = BackgroundJob("ping", self._run, state.watchdog)
+        jobs.bind(Job.PING, self._run, self._is_due)
         self._next_at = -inf
         self._last_failure = ""
 
-    def start_if_due(self) -> None:
-        """Start a ping if the daemon can do its job, and none of its threads is hung."""
+    def _is_due(self) -> bool:
+        """Return whether a ping is due, the daemon can do its job, and no thread is hung."""
         state = self._state
-        now = state.clock.monotonic()
-        can_work = assess_daemon_health(state).can_work
-        if now >= self._next_at and can_work and state.unhealthy_reason() is None:
-            self._next_at = now + PING_INTERVAL_SECONDS
-            self._job.start()
+        notify = state.config.notify
+        if notify is None or notify.ping is None or state.clock.monotonic() < self._next_at:
+            return False
+        return assess_daemon_health(state).can_work and state.unhealthy_reason() is None
 
     def _run(self) -> None:
         """Ping, and log a failure unless it repeats the previous one."""
+        self._next_at = self._state.clock.monotonic() + PING_INTERVAL_SECONDS
         failure = self._ping()
         if failure and failure != self._last_failure:
             _log.warning("%s", failure)

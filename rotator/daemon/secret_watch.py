@@ -8,7 +8,7 @@ from datetime import datetime
 
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
-from rotator.daemon.jobs import BackgroundJob
+from rotator.daemon.jobs import Job, JobSet
 from rotator.engine.context import Context
 from rotator.engine.observation.known_files import have_files_changed
 from rotator.engine.observation.secret_watch import SecretChangeDetector
@@ -26,15 +26,15 @@ _REFRESHES_PER_LIFETIME = 16
 """A document is due in the last quarter of its lifetime, so it gets about four attempts."""
 
 
-class SecretWatchJob(BackgroundJob):
+class SecretWatchJob:
     """The job that queues a target when its secret, its ledger or a known file has changed.
 
     A timer starts it every `daemon.watch`. Only the job's thread uses the change detector, so the
     detector needs no lock.
     """
 
-    def __init__(self, state: DaemonState, reconciler: Reconciler) -> None:
-        super().__init__("secrets", self._poll_secrets, state.watchdog)
+    def __init__(self, state: DaemonState, jobs: JobSet, reconciler: Reconciler) -> None:
+        jobs.bind(Job.SECRETS, self._poll_secrets)
         self._state = state
         self._reconciler = reconciler
         self._watch = SecretChangeDetector()

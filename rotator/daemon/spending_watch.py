@@ -12,7 +12,7 @@ from math import inf
 from rotator.core.spending.account import summarize_account
 from rotator.core.spending.activity import ActivityRow, build_activity_report
 from rotator.daemon.controller.state import DaemonState
-from rotator.daemon.jobs import BackgroundJob
+from rotator.daemon.jobs import Job, JobSet
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.usage import compute_listed_usage, update_usage
@@ -30,11 +30,13 @@ class SpendingWatcher:
     so that its failure neither delays a rotation nor raises an alert.
     """
 
-    def __init__(self, state: DaemonState, fetch: Callable[[], Iterable[ActivityRow]]) -> None:
+    def __init__(
+        self, state: DaemonState, jobs: JobSet, fetch: Callable[[], Iterable[ActivityRow]]
+    ) -> None:
         self._state = state
         self._fetch_activity = fetch
         self._next_request_at = -inf
-        self._activity_job = BackgroundJob("activity", self._poll_activity, state.watchdog)
+        self._activity_job = jobs.bind(Job.ACTIVITY, self._poll_activity)
 
     def record_listing(self, context: Context, listing: AccountListing, *, is_resync: bool) -> None:
         """Publish the spending in a listing (listing and resync jobs)."""

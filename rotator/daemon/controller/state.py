@@ -74,7 +74,7 @@ class DaemonState:
         resynced_at: when the last complete resync ended, or None (resync job).
         resync_error: why the last resync was incomplete, or None (resync job).
         roster_warnings: maps the text of each warning about a customer list to its stable id
-            (`Daemon._apply_target_set`).
+            (`CustomerSync.apply_target_set`).
         reload_error: why the last reload was rejected, or None (main thread).
         needs_restart: whether that reload changed a setting that needs a restart (main thread).
         key_expires_at: when the management key expires, or None for never or unknown (resync job).
@@ -86,7 +86,7 @@ class DaemonState:
         activity_error: why the last request for the activity failed, or None (activity job).
         monitor_reports: each monitor's latest report, by its name. `record_observation` sets single
             entries in place, so that no job can undo another job's update.
-        customer_lists: the customer lists behind the targets (`Daemon._apply_target_set`).
+        customer_lists: the customer lists behind the targets (`CustomerSync.apply_target_set`).
         awake_seconds: how long the daemon has run while the machine was awake (timer thread). The
             times of the following attributes are on this clock.
         last_paused_at: when the daemon was last starting or in an outage (timer thread).
@@ -146,6 +146,11 @@ class DaemonState:
     def store_title(self) -> str:
         """What messages call the store: "Vault" or "the embedded store"."""
         return self.config.backend.kind.title
+
+    def require_context(self) -> Context:
+        """Return the engine's context, for code that runs only after the daemon has connected."""
+        assert self.context is not None
+        return self.context
 
     def may_act(self) -> bool:
         """Return whether the daemon is connected, has no Vault outage, and is not stopping."""

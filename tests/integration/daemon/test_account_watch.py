@@ -11,6 +11,7 @@ import pytest
 from rotator.core.keys.model import NewKeySpec
 from rotator.daemon.account_watch import AccountWatcher
 from rotator.daemon.controller.reconciler import Reconciler
+from rotator.daemon.jobs import JobSet
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import EngineHarness
 from tests.unit.web.samples import Sample
@@ -25,7 +26,12 @@ def test_after_a_429_listings_take_half_as_many_calls(stand) -> None:
     state.context = harness.context
     state.config = stand.config()
     reconciler = SimpleNamespace(queue=lambda *_: None)
-    watch = AccountWatcher(state, cast("Reconciler", reconciler), lambda: harness.context.identity)
+    watch = AccountWatcher(
+        state,
+        JobSet(state.watchdog),
+        cast("Reconciler", reconciler),
+        lambda: harness.context.identity,
+    )
 
     def listings(span: timedelta) -> int:
         before = harness.faults.calls.count("openrouter.list")

@@ -142,7 +142,7 @@ def test_an_upgrade_reaches_an_old_key_even_if_a_poll_read_the_list_first(stand,
     backend.change("acme", plan="free")
     assert stand.call("rotate", "acme").exit_code == 0
     version = backend.write({"acme": {"plan": "pro"}})
-    backend.daemon._poll_customers()
+    backend.daemon._customers.poll()
     assert backend.ask("acme", version).json()["limit"] == 50
     assert backend.keys("limit") == [50, 50]
 
@@ -212,7 +212,7 @@ def test_waiting_requests_share_one_read_and_block_no_other_request(stand, backe
     version = backend.write({"acme": {"note": "changes no key"}})
     reads = backend.watch("/v1/secret/metadata/*customers")
     with ThreadPoolExecutor(6) as pool:
-        with backend.daemon._configure_lock:  # as if Vault were slow
+        with backend.daemon._customers._lock:  # as if Vault were slow
             waiting = [pool.submit(backend.ask, "acme", version) for _ in range(6)]
             for _ in range(MAX_CONNECTIONS + 10):
                 assert backend.client.get("/readyz").status_code == 200

@@ -9,6 +9,7 @@ from datetime import timedelta
 from urllib.parse import urlsplit
 
 from rotator.adapters.clock import SystemClock
+from rotator.daemon.jobs import Job
 from rotator.daemon.notifications import NotificationLoop
 from rotator.wiring import create_runtime
 from tests.integration.daemon.harness import running
@@ -143,11 +144,11 @@ class Unattended(ExitStack):
 
     def _fire_timers(self):
         daemon = self._daemon
-        watcher = daemon._account_watcher
-        timers = [daemon._heartbeat, watcher.listing_job.start, daemon._secret_watch_job.start]
+        jobs = daemon._jobs
+        timers = [daemon._heartbeat, jobs[Job.LISTING].start, jobs[Job.SECRETS].start]
         if self.stand.times.shift - self._resynced_at >= HOUR:
             self._resynced_at = self.stand.times.shift
-            timers.append(watcher.resync_job.start)
+            timers.append(jobs[Job.RESYNC].start)
         for fire in timers:
             fire()
             self._wait_for_jobs()
@@ -155,14 +156,10 @@ class Unattended(ExitStack):
 
     def _wait_for_jobs(self):
         daemon = self._daemon
-        owners = (daemon, daemon._account_watcher, daemon._ping_job)
-        jobs = [
-            job for owner in owners for name, job in vars(owner).items() if name.endswith("_job")
-        ]
         workers = daemon._reconciler._workers
 
         def is_idle():
-            has_job = any(getattr(job, "_thread", None) for job in jobs)
+            has_job = any(daemon._jobs[job]._thread for job in Job)
             return not (has_job or workers._queue or workers._waiting_by_busy_target)
 
         # Twice, because a job may start another job that the first pass has already seen idle.

@@ -117,16 +117,17 @@ def test_a_malformed_response_does_not_put_the_url_into_the_log(caplog) -> None:
 
 def test_the_daemon_pings_at_intervals_and_only_while_it_works() -> None:
     state = mock.Mock()
-    with mock.patch("rotator.daemon.ping.BackgroundJob") as job_class:
-        job = PingJob(state, str)
+    jobs = mock.Mock()
+    PingJob(state, jobs, str)
+    _, run, is_due = jobs.bind.call_args.args
 
     def pings(intervals: float, *, can_work=True, unhealthy=None) -> bool:
         state.clock.monotonic.return_value = intervals * PING_INTERVAL_SECONDS
         state.unhealthy_reason.return_value = unhealthy
-        job_class.reset_mock()
         with mock.patch("rotator.daemon.ping.assess_daemon_health", return_value=Health(can_work)):
-            job.start_if_due()
-        return job_class.return_value.start.called
+            if was_due := is_due():
+                run()
+        return was_due
 
     assert pings(0)
     assert not pings(0.9)

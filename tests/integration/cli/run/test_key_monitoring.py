@@ -11,6 +11,7 @@ import pytest
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.notify import Notifier
 from rotator.daemon.account_watch import AccountWatcher
+from rotator.daemon.jobs import JobSet
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running, wait_until_resynced
@@ -189,7 +190,9 @@ def test_the_daemon_reports_unmanaged_keys_from_resyncs_and_listings(stand: Stan
         wait_until_resynced(daemon)
         loop.send()
         spend(stand, stand.make_key("second"), 60)
-        watcher = AccountWatcher(state, daemon._reconciler, lambda: state.context.identity)
+        watcher = AccountWatcher(
+            state, JobSet(state.watchdog), daemon._reconciler, lambda: state.context.identity
+        )
         watcher._poll_key_listing()
         loop.send()
         loop.send()

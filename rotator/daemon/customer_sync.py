@@ -1,0 +1,128 @@
+"""Keeps the daemon's set of targets equal to the configuration and the customer lists."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Collection
+from dataclasses import replace
+
+from rotator.daemon.controller.reconciler import Reconciler
+from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.target_registry import TargetSetDiff
+from rotator.daemon.jobs import Job, JobSet
+from rotator.errors import (
+    AuditUnavailableError,
+    ServiceError,
+)
+from rotator.wiring import Runtime, build_planner_settings
+
+_log = logging.getLogger("rotator.daemon.loop")  # the released name, for log filters
+
+_MIN_NEW_TARGETS_FOR_ESTIMATE = 20
+"""Number of new targets from which the log estimates how long their first keys will take."""
+
+
+class CustomerSync:
+    """Reads the customer lists, and applies them to the registry, the fleet and the planner."""
+
+    def __init__(
+        self, state: DaemonState, jobs: JobSet, runtime: Runtime, reconciler: Reconciler
+    ) -> None:
+        self._state = state
+        self._runtime = runtime
+        self._reconciler = reconciler
+        # Makes reading the customers and applying them one step. Reentrant, because `sync` calls
+        # `apply_target_set`.
+        self._lock = threading.RLock()
+        jobs.bind(
+            Job.CUSTOMER_SYNC,
+            self.poll,
+            is_due=lambda: bool(state.config.groups and runtime.started_contexts),
+        )
+
+    def load(self) -> None:
+        """Read the customer lists for the first time, and register all targets (startup job).
+
+        A list that cannot be read is only logged, and the heartbeat retries it.
+        """
+        try:
+            self._runtime.customers.sync(self._state.require_context())
+        except ServiceError as error:  # the heartbeat retries; other targets must not wait
+            _log.error("failed to read the customer lists, will retry: %s", error)
+        self.apply_target_set()
+
+    def poll(self, paths: Collection[str] | None = None) -> None:
+        """Sync the customer lists, and queue new and changed customers (sync and wake-up jobs)."""
+        for name in self.sync(paths).changed:
+            self._reconciler.enqueue(name)
+
+    def sync(self, paths: Collection[str] | None = None) -> TargetSetDiff:
+        """Sync the customer lists, update the set of targets, and queue the new targets.
+
+        Runs in the customer sync, wake-up and resync jobs, possibly concurrently. `paths` limits
+        the sync to some lists.
+
+        Nothing is synced before the daemon has connected, during a Vault outage or a shutdown. A
+        failed read is only logged, and the lists that could be read are still applied.
+
+        Returns:
+            How the set of targets has changed. The caller has to reconcile the changed targets.
+        """
+        state = self._state
+        if state.context is None or not state.may_act():
+            return TargetSetDiff((), (), ())
+        # `sync` reports a change to one caller only. Hold the lock until the change is applied, so
+        # that a concurrent caller that gets "no change" already finds it in the registry.
+        with self._lock:
+            try:
+                if not self._runtime.customers.sync(state.context, paths):
+                    return TargetSetDiff((), (), ())
+            except (ServiceError, AuditUnavailableError) as error:
+                # Continue, because the lists that could be read may have changed.
+                _log.error("failed to read the customer lists, will retry: %s", error)
+            diff = self.apply_target_set()
+        if diff:
+            _log.info("customers: %s", diff)
+        if len(diff.added) >= _MIN_NEW_TARGETS_FOR_ESTIMATE:
+            writes_per_minute = state.config.openrouter.writes_per_minute
+            minutes = -(-len(diff.added) // writes_per_minute)  # rounded up
+            message = "creating keys for %d new customers will take about %d min at %d writes/min"
+            _log.warning(message, len(diff.added), minutes, writes_per_minute)
+        for name in diff.added:
+            self._reconciler.enqueue(name)
+        return diff
+
+    def apply_target_set(self) -> TargetSetDiff:
+        """Apply the configured targets and the known customers to the registry and the fleet.
+
+        Also logs new warnings about customer lists, and updates the planner settings that depend on
+        the number of targets. Reads nothing from Vault. Runs in a thread of its own for a reload,
+        and in the startup, customer sync and resync jobs.
+
+        Returns:
+            How the set of targets has changed.
+        """
+        # Without the lock, a thread with an older set of customers could apply it last.
+        with self._lock:
+            state = self._state
+            runtime = self._runtime
+            runtime.customers.configure(state.config.groups)
+            warnings = runtime.customers.warnings()
+            previous_warnings = state.roster_warnings
+            for warning, warning_id in warnings.items():
+                if warning_id not in previous_warnings.values():
+                    _log.warning("%s", warning)
+            state.roster_warnings = warnings
+            # Taken before the targets, because a worker may read a newer list in between.
+            customer_lists = runtime.customers.customer_lists()
+            targets = (*state.config.targets, *runtime.customers.targets())
+            diff = state.registry.configure(targets)
+            complete = not state.config.ignored and runtime.customers.is_fully_loaded()
+            runtime.fleet.configure(targets, complete=complete)
+            if state.context is not None:
+                settings = build_planner_settings(state.config, len(targets))
+                state.context = replace(state.context, settings=settings)
+            # Published last, because a wake-up reconciles a customer as soon as the list has it.
+            state.customer_lists = customer_lists
+            return diff

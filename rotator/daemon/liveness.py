@@ -1,0 +1,81 @@
+"""Writes the daemon's liveness record, and polls the account's credits at the same pace."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.jobs import Job, JobSet
+from rotator.engine.context import Context
+from rotator.engine.spend_monitor import poll_credit
+from rotator.engine.storage.liveness import mark_daemon_stopped, write_liveness
+from rotator.errors import (
+    OperatorActionRequiredError,
+    ServiceError,
+)
+from rotator.wiring import Runtime
+
+_log = logging.getLogger("rotator.daemon.loop")  # the released name, for log filters
+
+_CREDIT_POLL_SECONDS = 180.0
+"""Longest interval between credit polls, so that exhaustion is reported within five minutes."""
+
+
+class LivenessJob:
+    """The job from which `status` and `check` learn that the daemon runs, and with which file."""
+
+    def __init__(self, state: DaemonState, jobs: JobSet, runtime: Runtime) -> None:
+        self._state = state
+        self._runtime = runtime
+        self._next_at = 0.0
+        self._has_announced_start = False
+        self._job = jobs.bind(
+            Job.LIVENESS, self._run, is_due=lambda: state.clock.monotonic() >= self._next_at
+        )
+
+    def mark_due(self) -> None:
+        """Let the next heartbeat rewrite the record."""
+        self._next_at = 0.0
+
+    def refresh(self) -> None:
+        """Rewrite the record now, or at the first heartbeat after an outage."""
+        self.mark_due()
+        self._job.start()
+
+    def _run(self) -> None:
+        """Write the record and poll the credits, or during the shutdown only record the stop."""
+        state = self._state
+        if (context := state.context) is None:
+            return
+        if state.stop.is_set():
+            mark_daemon_stopped(context)
+        elif state.may_act():
+            self._write_record(context)
+            with suppress(ServiceError, OperatorActionRequiredError):
+                # Called for its side effect: it recreates the installation document if Vault's
+                # `delete_version_after` has deleted it.
+                self._runtime.identity()
+            try:
+                state.credit = poll_credit(context)
+            except ServiceError as error:
+                _log.debug("failed to read the account's credits: %s", error)
+
+    def _write_record(self, context: Context) -> None:
+        """Write the record, publish whether the store and audit trail work, and set the next run."""
+        state = self._state
+        is_ready = state.has_read_management_key
+        takes_over = is_ready and not self._has_announced_start
+        liveness = write_liveness(
+            context,
+            rules_digest=state.config.rules,
+            is_daemon=True,
+            needs_restart=state.needs_restart,
+            is_ready=is_ready,
+            takes_over=takes_over,
+        )
+        self._has_announced_start |= takes_over and liveness.store_error is None
+        evidence = liveness.to_evidence(state.awake_seconds)
+        state.store_attempt = evidence.store
+        state.audit_attempt = evidence.audit
+        self._next_at = state.clock.monotonic() + min(liveness.due_in_seconds, _CREDIT_POLL_SECONDS)

@@ -1,0 +1,151 @@
+"""The daemon's startup, which waits for the store and the audit trail instead of failing."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+
+from rotator.adapters.logs import tag_reason
+from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.vault_health import VaultOutageDetector
+from rotator.daemon.controller.watchdog import track_port_calls
+from rotator.daemon.credential_watch import CredentialWatcher
+from rotator.daemon.customer_sync import CustomerSync
+from rotator.engine.resync import close_interrupted_intents
+from rotator.errors import (
+    AuditUnavailableError,
+    OperatorActionRequiredError,
+    ServiceError,
+)
+from rotator.ports import AuditSink
+from rotator.wiring import Runtime, build_planner_settings
+from rotator.wiring.removed_limits import drop_removed_limit
+
+_log = logging.getLogger("rotator.daemon.loop")  # the released name, for log filters
+
+_MAX_STARTUP_RETRY_SECONDS = 60.0
+"""Upper bound of the exponential backoff between attempts at a startup step."""
+
+_MAX_TIMEOUTS_PER_CALL = 8
+"""Request timeouts that one port call may use: a login, two retries, and a confirming read."""
+
+# The time after which the watchdog considers a listing, an audit write, a hook or a file access hung.
+_LISTING_DEADLINE_SECONDS = 3600.0
+_LISTING_METHODS = frozenset({"list_keys", "attached", "list_policies"})
+_AUDIT_DEADLINE_SECONDS = 60.0
+_HOOKS_DEADLINE_SECONDS = 3600.0
+
+
+class Startup:
+    """The steps that precede the first resync. All methods run in the startup job."""
+
+    def __init__(
+        self,
+        state: DaemonState,
+        runtime: Runtime,
+        audit: AuditSink,
+        outage_detector: VaultOutageDetector,
+        customers: CustomerSync,
+        credentials: CredentialWatcher,
+    ) -> None:
+        self._state = state
+        self._runtime = runtime
+        self._audit = audit
+        self._outage_detector = outage_detector
+        self._customers = customers
+        self._credentials = credentials
+
+    def run(self) -> bool:
+        """Retry each step until it succeeds. Return False if the daemon is stopped first."""
+        state = self._state
+        steps: dict[str, Callable[[], object]] = {
+            f"reach {state.store_title}": self._connect,
+            "write the audit trail": lambda: self._runtime.audit_start(state.require_context()),
+            "read the customer lists": self._customers.load,
+            "close interrupted audit intents": lambda: close_interrupted_intents(
+                state.require_context(), state.registry.targets()
+            ),
+        }
+        return all(self._retry_step(description, step) for description, step in steps.items())
+
+    def _retry_step(self, description: str, step: Callable[[], object]) -> bool:
+        """Retry a step with backoff until it succeeds. Return False if the daemon is stopped first.
+
+        The current error is published as `DaemonState.startup_error`, and logged when it changes.
+
+        Only service errors, audit errors and questions to the operator are retried. Others are
+        raised.
+
+        Args:
+            description: what the step does, as a verb phrase for the log.
+        """
+        delay = 1.0
+        last_error = ""
+        stop = self._state.stop
+        while not stop.is_set():
+            try:
+                step()
+            except (ServiceError, AuditUnavailableError, OperatorActionRequiredError) as error:
+                self._state.startup_error = error
+                if str(error) != last_error:
+                    last_error = str(error)
+                    message = f"failed to {description}, will retry"
+                    if isinstance(error, OperatorActionRequiredError):
+                        message = "operator action required, no key is changed until then"
+                    elif isinstance(error, ServiceError) and error.service == "openrouter":
+                        message = "failed to reach OpenRouter, will retry"
+                    _log.error("%s: %s", message, error, extra=tag_reason(error))
+                stop.wait(delay)
+                delay = min(2 * delay, _MAX_STARTUP_RETRY_SECONDS)
+                continue
+            self._state.startup_error = None
+            if last_error:
+                _log.warning("startup step succeeded after retries: %s", description)
+            return True
+        return False
+
+    def _connect(self) -> None:
+        """Open the installation in Vault, and publish the engine's context.
+
+        Every port is wrapped, so that the watchdog sees its calls and the outage detector sees
+        failed calls to Vault.
+        """
+        context = self._runtime.context()
+        config = self._state.config
+        watchdog = self._state.watchdog
+        openrouter_deadline = _MAX_TIMEOUTS_PER_CALL * config.openrouter.timeout.total_seconds()
+        vault_deadline = 2 * _MAX_TIMEOUTS_PER_CALL * config.backend.timeout.total_seconds()
+        store = config.backend.kind.name
+        on_vault_error = self._outage_detector.handle_failure
+        self._state.context = replace(
+            context,
+            issuer=track_port_calls(
+                context.issuer,
+                "openrouter",
+                watchdog,
+                lambda method: (
+                    _LISTING_DEADLINE_SECONDS if method in _LISTING_METHODS else openrouter_deadline
+                ),
+            ),
+            secrets=track_port_calls(
+                context.secrets, store, watchdog, lambda _: vault_deadline, on_vault_error
+            ),
+            ledgers=track_port_calls(
+                context.ledgers, store, watchdog, lambda _: vault_deadline, on_vault_error
+            ),
+            hooks=track_port_calls(
+                context.hooks, "hook", watchdog, lambda _: _HOOKS_DEADLINE_SECONDS
+            ),
+            files=track_port_calls(
+                context.files, "file", watchdog, lambda _: _HOOKS_DEADLINE_SECONDS
+            ),
+            audit=track_port_calls(
+                self._audit, "audit", watchdog, lambda _: _AUDIT_DEADLINE_SECONDS
+            ),
+            settings=build_planner_settings(self._state.config, len(self._state.config.targets)),
+            refresh_target=lambda target: self._runtime.customers.refresh_target(
+                self._state.require_context(), drop_removed_limit(self._state.config, target)
+            ),
+        )
+        self._credentials.try_management_key()
