@@ -31,6 +31,7 @@ from pydantic import (
 from rotator.config import parsers
 from rotator.core.keys.model import MAX_LIMIT_USD
 from rotator.core.scheduling.durations import DURATION_SYNTAX, DurationSyntaxError, parse_duration
+from rotator.core.scheduling.schedule import DEFAULT_ADOPT_OVER
 from rotator.core.spending.key_rule import KeyRule
 from rotator.core.store_kind import EMBEDDED_STORE, VAULT_STORE, StoreKind
 from rotator.core.target import (
@@ -517,9 +518,10 @@ class DaemonConfig(ConfigTable):
     """
     shutdown_grace: PositiveDuration = timedelta(seconds=30)
     """How long a shutdown waits for steps that are in progress."""
-    adopt_over: Duration = timedelta(days=7)
+    adopt_over: Duration = DEFAULT_ADOPT_OVER
     """The period over which rotator spreads the rotations of adopted keys that are already
-    overdue.
+    overdue. If this is unset, the policy decides: the period is at most `every`, and with `cron`, the
+    key is replaced at the first cron time. If it is set, even to `"7d"`, it overrides both.
     """
     max_dead: Annotated[SafetyThreshold, PlainValidator(parse_count_or_percentage)] = (
         SafetyThreshold(share=0.1)
@@ -528,6 +530,11 @@ class DaemonConfig(ConfigTable):
     rotator replaces none of them. Give a number or a percentage of all targets. The threshold is
     never lower than 3.
     """
+
+
+def get_explicit_adopt_over(daemon: DaemonConfig) -> timedelta | None:
+    """Return `adopt_over`, or None if it is unset. The exported attribute is always a duration."""
+    return daemon.adopt_over if "adopt_over" in daemon.model_fields_set else None
 
 
 class HttpConfig(ConfigTable):

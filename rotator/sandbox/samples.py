@@ -16,7 +16,6 @@ Existing files are split at this exact text, so changing it would discard the us
 SETTINGS = """
 [daemon]
 heartbeat = "1s"
-adopt_over = "0s"
 
 [policy.standard]
 every = "1m"

@@ -24,7 +24,7 @@ from rotator.adapters.hooks import ConfiguredHooks, Hook
 from rotator.adapters.notify import Notifier
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.config import Config, SecretResolver, SecretSource
-from rotator.config.schema import VaultConfig
+from rotator.config.schema import VaultConfig, get_explicit_adopt_over
 from rotator.core.keys.installation import Installation, InstallationConfig, create_installation
 from rotator.core.ledger.model import AuditHead
 from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
@@ -107,7 +107,7 @@ def build_planner_settings(config: Config, targets: int) -> PlannerSettings:
     daemon = config.daemon
     return PlannerSettings(
         claim_timeout=daemon.claim_timeout,
-        adopt_over=daemon.adopt_over,
+        adopt_over=get_explicit_adopt_over(daemon),
         max_dead=daemon.max_dead.get_max_affected(targets),
         resync=daemon.resync,
         store_kind=config.backend.kind,

@@ -1,4 +1,4 @@
-"""The ledger's `extensions` keep what a later release stores, and a rotation leaves none behind."""
+"""The ledger's `extensions` keep what a later release stores, and a rotation adds only its schedule."""
 
 from datetime import timedelta
 
@@ -13,7 +13,7 @@ ENTRIES = {"later": {"list": [1, 2.5, None, {"text": "é"}], "empty": {}}, "flag
 
 
 @pytest.mark.parametrize("added", [{"extensions": ENTRIES}, {}])
-def test_a_key_s_whole_life_leaves_the_extensions_as_they_were(stand, advance_clock, added):
+def test_a_key_s_whole_life_keeps_the_other_extensions(stand, advance_clock, added):
     stand.write([NAME], policy=POLICY)
     stand.call("run", "--once")
     first = stand.served()
@@ -29,7 +29,7 @@ def test_a_key_s_whole_life_leaves_the_extensions_as_they_were(stand, advance_cl
             assert stand.call("run", "--once").exit_code == 0
         document = vault.get(url).json()["data"]["data"]
     assert stand.issued()[first]["deleted"]
-    assert {name: document[name] for name in document.keys() & {"extensions"}} == added
+    assert document["extensions"] == added.get("extensions", {}) | {"schedule": "every"}
 
 
 def test_extensions_that_are_not_an_object_are_damage():

@@ -586,7 +586,7 @@ class Ledger:
             excludes BYOK, or None. Its `spent` is the sum of both.
         lost_limit: a limit that was recently lost because a key without one is served, or None.
         extensions: JSON values by name, for state that an older release may safely ignore. Unknown
-            entries are preserved. 0.7.0 rejects this field, so 0.8.0 must not add an entry.
+            entries are preserved. Releases before 0.8.0 reject this field.
     """
 
     secret: Annotated[SecretRef, Stored("secret")]

@@ -76,14 +76,15 @@ class PlannerSettings:
 
     Attributes:
         claim_timeout: how long a new claim stays valid after its holder's last write.
-        adopt_over: the period over which the rotations of overdue adopted keys are spread.
+        adopt_over: the period over which the rotations of overdue adopted keys are spread, or None
+            to follow each policy's schedule.
         max_dead: how many served keys may be invalid at once and still be replaced automatically.
         resync: the maximum age of the knowledge about other targets' keys when a key is disabled.
         store_kind: the wording of advice about the store. No decision depends on this.
     """
 
     claim_timeout: timedelta
-    adopt_over: timedelta
+    adopt_over: timedelta | None
     max_dead: int
     resync: timedelta = timedelta(hours=1)
     store_kind: StoreKind = VAULT_STORE

@@ -8,7 +8,9 @@ from functools import partial
 
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
+from rotator.core.ledger.schedule_record import find_schedule_change
 from rotator.core.model.expiry import compute_renewal_time
+from rotator.core.planner.rotation import find_adoption_time
 from rotator.core.reasons import Reason
 from rotator.core.scheduling.schedule import compute_scheduled_rotation, compute_too_old_time
 from rotator.core.target import Target
@@ -19,7 +21,7 @@ def forecast_next_rotation(
     ledger: Ledger | None,
     key: IssuedKey | None,
     now: datetime,
-    adopt_over: timedelta,
+    adopt_over: timedelta | None,
     *,
     is_adopted_now: bool = False,
 ) -> datetime | None:
@@ -27,8 +29,8 @@ def forecast_next_rotation(
 
     Args:
         key: the key that the target serves or is about to adopt, or None if it gets a new key now.
-        is_adopted_now: whether a command adopts the key. Otherwise the next run does, which replaces
-            an overdue key within `adopt_over`.
+        is_adopted_now: whether a command adopts the key. Otherwise the next run does, which gives
+            an overdue key no new period.
     """
     if ledger is not None and ledger.hold is not None:
         return None
@@ -38,8 +40,11 @@ def forecast_next_rotation(
     if key is None:
         return schedule(due_from=now, first_seen=None).at
     if ledger is not None and (served := ledger.served) and served.hash == key.hash:
-        first_seen = None if served.claimed_at else ledger.first_seen
-        due_at = schedule(due_from=served.due_from, first_seen=first_seen).at
+        due_at = schedule(
+            due_from=served.due_from,
+            first_seen=find_adoption_time(ledger, target.policy, adopt_over),
+            changed_at=find_schedule_change(ledger, target.policy, now),
+        ).at
         renewal_time = compute_renewal_time(target, served.minted_at, served.expires_at)
         return max(now, min(due_at, renewal_time or due_at))
     minted_at = min(key.created_at or now, now)

@@ -27,7 +27,8 @@ before one is removed.
 14. Rotate if the served key is invalid, compromised or due (`rotation`).
 15. Look up, disable or delete a retiring key (`retirement`).
 16. Clear a recorded failure that has nothing left to retry.
-17. Repair the served key's guardrail, policies and allowlist entries.
+17. Record a change of the policy's schedule, unless an earlier step's write has (`rotation`).
+18. Repair the served key's guardrail, policies and allowlist entries.
 
 If the resulting plan has no action and needs no observation, `kv_refresh` may add an action that
 rewrites a version which Vault is about to delete. Finally, `invariants` checks the action.
@@ -100,6 +101,7 @@ from rotator.core.planner.rotation import (
     check_access_ending,
     compute_rotation_due,
     find_predecessor,
+    plan_schedule_record,
 )
 from rotator.core.reasons import EMERGENCY_REASONS, SCHEDULED_REASONS, Reason
 from rotator.core.rules.conditions import (
@@ -241,10 +243,17 @@ def _choose_plan(snapshot: Snapshot) -> Plan:
         return _plan_requested_adoption(snapshot)
     if snapshot.request is not None and snapshot.request.deliver:
         return Plan(Reason.NOT_DUE)
+    return _plan_routine_work(snapshot)
+
+
+def _plan_routine_work(snapshot: Snapshot) -> Plan:
+    """Plan a rotation or a retirement, or else the bookkeeping and repairs that can wait."""
     plan = _plan_rotation_or_retirement(snapshot)
     if (retry_at := compute_delivery_retry_time(snapshot)) is not None:
         plan = replace(plan, wake_at=min(retry_at, plan.wake_at or retry_at))
-    return plan if plan.action or plan.needs else _plan_missing_attachments(snapshot, plan)
+    if plan.action or plan.needs:
+        return plan
+    return plan_schedule_record(snapshot) or _plan_missing_attachments(snapshot, plan)
 
 
 def _plan_missing_attachments(snapshot: Snapshot, idle_plan: Plan) -> Plan:

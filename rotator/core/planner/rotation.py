@@ -10,7 +10,12 @@ from rotator.core.keys.marker import KeyMarker
 from rotator.core.keys.model import IssuedKey, KeyLimit, NewKeySpec, clamp_limit
 from rotator.core.ledger.edits import MarkCompromised
 from rotator.core.ledger.model import ClaimKind, KeyTerms, Ledger, ServedKey, TrackedKey
-from rotator.core.model.actions import Finding, RotateKey
+from rotator.core.ledger.schedule_record import (
+    RecordSchedule,
+    find_schedule_change,
+    has_unrecorded_change,
+)
+from rotator.core.model.actions import Finding, Plan, RotateKey, UpdateLedger
 from rotator.core.model.expiry import compute_new_key_expiry, compute_renewal_time
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
@@ -85,16 +90,43 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
 
 def _compute_scheduled_due(snapshot: Snapshot, served: ServedKey, now: datetime) -> RotationDue:
     """Return when the policy's schedule alone replaces the served key, as evaluated at `now`."""
+    policy = snapshot.target.policy
+    adopt_over = snapshot.settings.adopt_over
     return compute_scheduled_rotation(
-        snapshot.target.policy,
+        policy,
         snapshot.target.name,
         now,
         due_from=served.due_from,
-        # A rotated key never counts as adopted, even if a wrong clock dates it before `first_seen`.
-        first_seen=snapshot.ledger.first_seen if served.claimed_at is None else None,
-        adopt_over=snapshot.settings.adopt_over,
+        first_seen=find_adoption_time(snapshot.ledger, policy, adopt_over),
+        adopt_over=adopt_over,
         too_old_at=_compute_too_old_time(snapshot, served),
+        changed_at=find_schedule_change(snapshot.ledger, policy, snapshot.earliest_now),
     )
+
+
+def find_adoption_time(
+    ledger: Ledger, policy: RotationPolicy, adopt_over: timedelta | None
+) -> datetime | None:
+    """Return when rotator first saw the served key, or None if the key came from a rotation."""
+    served = ledger.served
+    # A rotated key never counts as adopted, even if a wrong clock dates it before `first_seen`.
+    if served is None or served.claimed_at is not None:
+        return None
+    if policy.cron is not None and adopt_over is None:
+        # The field may have had a placeholder at the cron times since the ledger's creation.
+        return max(ledger.first_seen, served.published_at)
+    return ledger.first_seen
+
+
+def plan_schedule_record(snapshot: Snapshot) -> Plan | None:
+    """Plan to date a change of the schedule, which would otherwise be new at every reconcile."""
+    target = snapshot.target
+    is_command = snapshot.request is not None or not snapshot.may_read_values
+    if is_command or not target.is_configured:
+        return None
+    if not has_unrecorded_change(snapshot.ledger, target.policy):
+        return None
+    return Plan(Reason.NOT_DUE, UpdateLedger(RecordSchedule(target.policy, snapshot.earliest_now)))
 
 
 def _compute_too_old_time(snapshot: Snapshot, served: ServedKey) -> datetime | None:

@@ -36,6 +36,9 @@ BACKOFF_BASE = timedelta(seconds=30)
 BACKOFF_CAP = timedelta(hours=1)
 """The longest delay after a failure."""
 
+DEFAULT_ADOPT_OVER = timedelta(days=7)
+"""The longest period over which overdue keys are spread, unless `adopt_over` is set."""
+
 _MIN_POSTPONEMENT = timedelta(days=1)
 """How long `max_age` spares a key after its schedule was restarted, for example by `add`."""
 
@@ -68,8 +71,9 @@ def compute_scheduled_rotation(
     *,
     due_from: datetime,
     first_seen: datetime | None,
-    adopt_over: timedelta,
+    adopt_over: timedelta | None,
     too_old_at: datetime | None = None,
+    changed_at: datetime | None = None,
 ) -> RotationDue:
     """Return when the schedule allows a target's served key to be replaced.
 
@@ -84,8 +88,10 @@ def compute_scheduled_rotation(
         first_seen: when the target was first observed, or None if its key was rotated since then
             instead of being adopted.
         adopt_over: the period over which to spread targets that were already overdue when first
-            seen.
+            seen, or None to follow the policy's schedule.
         too_old_at: when `max_age` replaces a key that is older than `due_from`, or None.
+        changed_at: when the policy got its cron expression, or None. Earlier cron times were not
+            missed, so they are not caught up.
 
     Raises:
         ValueError: the policy has no opening, or its cron expression never matches. Configuration
@@ -97,11 +103,17 @@ def compute_scheduled_rotation(
     # Jitter is shorter than the period, so a key that was due by `first_seen` predates it, and was
     # adopted. Spread such keys, so that they are not all rotated on the first run.
     if first_seen is not None and earliest_due <= first_seen:
-        due_at, reason = first_seen + compute_stable_jitter(name, adopt_over), Reason.ADOPTED
-        if max_age_at is not None:
+        due_at = _compute_first_due_time(policy, name, first_seen, adopt_over)
+        reason = Reason.ADOPTED
+        turn = _compute_turn(name, first_seen, adopt_over)
+        if max_age_at is not None and max_age_at <= (opening := find_next_opening(policy, turn)):
             # Even a key past `max_age` waits for its turn, and for the first window after that.
             # Windows are overridden only if that window is missed.
-            max_age_at = max(max_age_at, find_next_opening(policy, due_at))
+            due_at = min(due_at, turn)
+            max_age_at = opening
+    if policy.cron is not None and changed_at is not None and due_at <= changed_at:
+        due_at = _find_next_cron_due_time(policy, name, changed_at)
+        reason = Reason.CRON
     if max_age_at is not None and too_old_at is not None:
         max_age_at = min(max_age_at, too_old_at)
     due = RotationDue(
@@ -121,14 +133,14 @@ def compute_too_old_time(
     *,
     due_from: datetime,
     noticed_at: datetime,
-    adopt_over: timedelta,
+    adopt_over: timedelta | None,
 ) -> datetime:
     """Return when `max_age` replaces a key whose schedule was restarted at `due_from`.
 
     Such rotations are spread from `noticed_at`, so that an upgrade does not start them together.
     Like any adopted key, the key also waits for the first window after its turn.
     """
-    turn = noticed_at + compute_stable_jitter(target.name, adopt_over)
+    turn = _compute_turn(target.name, noticed_at, adopt_over)
     return max(
         max_age_at, find_next_opening(target.policy, max(turn, due_from + _MIN_POSTPONEMENT))
     )
@@ -231,7 +243,6 @@ def _compute_nominal_due_time(
     the target's next fixed slot instead, without jitter. Both a slot and a cron time are skipped
     while the key is younger than `min_age`.
     """
-    jitter = compute_stable_jitter(name, policy.jitter)
     if policy.every is not None and policy.spread:
         # Each target has its own fixed slot in every period. Its first key is replaced at the next
         # slot, which may come before the key is `every` old. Later keys last a full period.
@@ -239,9 +250,29 @@ def _compute_nominal_due_time(
         slot = _SAMPLE_START + compute_stable_jitter(name, policy.every)
         return earliest + (slot - earliest) % policy.every, Reason.EVERY
     if policy.every is not None:
-        return due_from + policy.every - jitter, Reason.EVERY
+        return due_from + policy.every - compute_stable_jitter(name, policy.jitter), Reason.EVERY
     min_age_at = due_from + max(policy.min_age, _MICROSECOND)
-    return find_next_cron_time(policy, min_age_at - _MICROSECOND) + jitter, Reason.CRON
+    return _find_next_cron_due_time(policy, name, min_age_at - _MICROSECOND), Reason.CRON
+
+
+def _find_next_cron_due_time(policy: RotationPolicy, name: str, after: datetime) -> datetime:
+    return find_next_cron_time(policy, after) + compute_stable_jitter(name, policy.jitter)
+
+
+def _compute_first_due_time(
+    policy: RotationPolicy, name: str, first_seen: datetime, adopt_over: timedelta | None
+) -> datetime:
+    """Return when to replace a key that was already overdue when rotator first saw it."""
+    if adopt_over is not None:
+        return _compute_turn(name, first_seen, adopt_over)
+    if policy.every is not None:
+        return _compute_turn(name, first_seen, min(policy.every, DEFAULT_ADOPT_OVER))
+    return _find_next_cron_due_time(policy, name, first_seen)
+
+
+def _compute_turn(name: str, start: datetime, period: timedelta | None) -> datetime:
+    """Return a target's place in a period over which overdue keys are spread."""
+    return start + compute_stable_jitter(name, DEFAULT_ADOPT_OVER if period is None else period)
 
 
 def _compute_max_cron_interval(policy: RotationPolicy) -> timedelta:

@@ -40,6 +40,7 @@ from rotator.core.ledger.model import (
     RetirementPolicy,
     SpendingReading,
 )
+from rotator.core.ledger.schedule_record import RecordSchedule
 from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.core.model.application_files import HookResult
 from rotator.core.model.backoff import FailureCause
@@ -520,8 +521,8 @@ class ActionAttempt:
         """Write the edited ledger by audited check-and-set, and remember the new version.
 
         `edit` only names the change in the audit trail. The write also stores the audit trail's
-        head and a configured target's retirement policy. For a configured target without `files` and
-        `published` hooks, it marks the served key as announced.
+        head and a configured target's retirement policy and schedule. For a configured target without
+        `files` and `published` hooks, it marks the served key as announced.
         """
         context = self.context
         target = self.snapshot.target
@@ -540,6 +541,8 @@ class ActionAttempt:
             ledger = replace(
                 ledger, policy=intern_value(RetirementPolicy.from_policy(target.policy))
             )
+            if context.is_config_complete:  # Otherwise, a default may stand in for the policy.
+                ledger = RecordSchedule(target.policy, self.snapshot.earliest_now).apply(ledger)
         # Only a configuration that has the target, and all hooks, shows that nothing is to be done.
         knows_steps = target.is_configured and context.is_config_complete
         has_steps = self.snapshot.has_delivery_steps or self.snapshot.detached_hooks is not None

@@ -28,7 +28,6 @@ heartbeat = "500ms"
 resync = "10s"
 claim_timeout = "6s"
 shutdown_grace = "{PATIENCE_SECONDS}s"
-adopt_over = "0s"
 
 [policy.seconds]
 {_ROTATION_INTERVAL}

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from rotator.config import Config, parsers
 from rotator.config.generator import DEFAULT_FIELD, is_configurable
-from rotator.config.schema import TokenAuth
+from rotator.config.schema import TokenAuth, get_explicit_adopt_over
 from rotator.core.formatting import format_names
 from rotator.core.keys.discovery import KeyLocation, propose_targets, slugify
 from rotator.core.keys.installation import Installation
@@ -135,7 +135,7 @@ def _add_first_rotations(
                 ledgers.get(planned.name),
                 planned.key,
                 current_time(),
-                config.daemon.adopt_over,
+                get_explicit_adopt_over(config.daemon),
             )
         yield replace(planned, next_rotation=due_at)
 

@@ -18,6 +18,7 @@ from typing import Protocol
 
 from rotator.config import Config
 from rotator.config.generator import render_config
+from rotator.config.schema import get_explicit_adopt_over
 from rotator.core.formatting import format_names
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.outcome import Outcome
@@ -429,5 +430,10 @@ def predict_rotation(
     ledger = stored.ledger if stored is not None else None
     key = None if plan.creates_key else plan.key
     return forecast_next_rotation(
-        target, ledger, key, inventory.now, config.daemon.adopt_over, is_adopted_now=True
+        target,
+        ledger,
+        key,
+        inventory.now,
+        get_explicit_adopt_over(config.daemon),
+        is_adopted_now=True,
     )

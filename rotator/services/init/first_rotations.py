@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from rotator.config import load
+from rotator.config.schema import get_explicit_adopt_over
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.planner.forecast import forecast_next_rotation
@@ -35,6 +36,10 @@ def forecast_first_rotations(file: Path, targets: Iterable[ProposedTarget]) -> l
         for target in config.targets
         if (key := keys.get(target.name)) and users[key.hash] == 1
         if find_invalid_reason(key, now) is None
-        if (due_at := forecast_next_rotation(target, None, key, now, config.daemon.adopt_over))
+        if (
+            due_at := forecast_next_rotation(
+                target, None, key, now, get_explicit_adopt_over(config.daemon)
+            )
+        )
     ]
     return sorted(rotations, key=lambda rotation: (rotation.due_at, rotation.target))

@@ -10,6 +10,7 @@ from pathlib import PurePath
 
 from rotator.config import Config, editor, toml_edit
 from rotator.config.parsers import parse_absolute_path
+from rotator.config.schema import get_explicit_adopt_over
 from rotator.config.targets import HookTable
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import RetiringKey
@@ -170,7 +171,9 @@ def add_shared_key(
     for key in filter(None, map(account.get, (*in_secret, *entries))):
         if find_invalid_reason(key, now) is not None:
             continue
-        replaced_at = forecast_next_rotation(target, ledger, key, now, config.daemon.adopt_over)
+        replaced_at = forecast_next_rotation(
+            target, ledger, key, now, get_explicit_adopt_over(config.daemon)
+        )
         if replaced_at and isinstance(entry := entries.get(key.hash), RetiringKey):
             replaced_at = entry.since
         disabled_from = replaced_at and max(now, replaced_at + target.policy.grace)

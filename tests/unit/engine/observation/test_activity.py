@@ -165,7 +165,7 @@ def test_without_activity_an_idle_key_is_disabled_when_its_grace_period_ends(err
     app.run_for(DAY)
     assert not app.works
     assert len(app.reads) == 1
-    assert app.harness.ledger().extensions is None, "0.7.0 can read the ledger"
+    assert app.harness.ledger().extensions == {"schedule": "every"}
 
 
 def test_a_disable_that_keeps_failing_reads_the_activity_once_a_day():
@@ -215,4 +215,4 @@ def test_a_damaged_record_of_the_reads_is_replaced(damage):
     edit_ledger(app.harness.context, app.harness.targets[0], edit)
     app.run_for(DAY)
     assert not app.works
-    assert app.harness.ledger().extensions == {"other": 1}
+    assert app.harness.ledger().extensions == {"other": 1, "schedule": "every"}

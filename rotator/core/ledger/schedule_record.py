@@ -1,0 +1,71 @@
+"""The schedule that a ledger was last written under, and when that schedule changed.
+
+Without this record, a cron time that passed before the policy had that expression would look like
+one that rotator has missed, and the key would be replaced at the moment of the edit.
+
+Only the first change for each served key is dated. Otherwise, two processes with different
+configurations would each see a change at every turn, and postpone the rotation forever.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import ClassVar
+
+from rotator.core.ledger.model import Ledger
+from rotator.core.scheduling.timestamps import parse_timestamp
+from rotator.core.target import RotationPolicy
+
+_SCHEDULE = "schedule"
+"""The entry of `Ledger.extensions` that has the cron expression and its time zone, or "every"."""
+
+_CHANGED_AT = "schedule_changed_at"
+"""The entry that has, under the served key's hash, when the policy changed to a cron expression."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordSchedule:
+    """Store the policy's schedule, and date a change that is new at `at`."""
+
+    audit_name: ClassVar[str] = "schedule"
+
+    policy: RotationPolicy
+    at: datetime
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the schedule, and without the change of a key that was replaced."""
+        extensions = {**(ledger.extensions or {}), _SCHEDULE: _describe(self.policy)}
+        extensions.pop(_CHANGED_AT, None)
+        changed_at = find_schedule_change(ledger, self.policy, self.at)
+        if changed_at is not None and ledger.served is not None:
+            extensions[_CHANGED_AT] = {ledger.served.hash: changed_at.isoformat()}
+        return ledger if extensions == ledger.extensions else replace(ledger, extensions=extensions)
+
+
+def has_unrecorded_change(ledger: Ledger, policy: RotationPolicy) -> bool:
+    """Return whether the stored schedule is outdated, and no change is dated for the served key."""
+    stored = (ledger.extensions or {}).get(_SCHEDULE)
+    if ledger.served is None or not isinstance(stored, str):
+        return False
+    return stored != _describe(policy) and _get_recorded_change(ledger) is None
+
+
+def find_schedule_change(ledger: Ledger, policy: RotationPolicy, now: datetime) -> datetime | None:
+    """Return when the served key's schedule changed to a cron expression, or None if it has not."""
+    if policy.cron is not None and has_unrecorded_change(ledger, policy):
+        return now
+    return _get_recorded_change(ledger)
+
+
+def _get_recorded_change(ledger: Ledger) -> datetime | None:
+    if ledger.served is None:
+        return None
+    try:
+        return parse_timestamp((ledger.extensions or {})[_CHANGED_AT][ledger.served.hash])
+    except (KeyError, TypeError, ValueError):
+        return None
+
+
+def _describe(policy: RotationPolicy) -> str:
+    return "every" if policy.cron is None else f"{policy.cron} {policy.timezone}"
