@@ -19,6 +19,7 @@ from typing import Any, ClassVar, Protocol
 
 from rotator.core.keys.attachments import Attachment, merge_attachments
 from rotator.core.keys.model import get_limit_period_start
+from rotator.core.ledger.activity_reads import prune_activity_times
 from rotator.core.ledger.model import (
     MAX_DELETED_KEYS,
     Claim,
@@ -288,42 +289,6 @@ def record_usage_reading(polled: RetiringKey, at: datetime) -> SetFields:
         "quiet_since": polled.quiet_since,
     }
     return SetFields("look", {"looked_at": at, **usage_fields}, polled.hash)
-
-
-_ACTIVITY_READS = "activity_read_at"
-"""The entry of `Ledger.extensions` that has, by hash, when an old key's activity was last read."""
-
-
-@dataclass(frozen=True, slots=True)
-class RecordActivityRead:
-    """Store a retiring key's updated entry, and that its activity was requested at `at`."""
-
-    audit_name: ClassVar[str] = "read_activity"
-
-    polled: RetiringKey
-    at: datetime
-
-    def apply(self, ledger: Ledger) -> Ledger:
-        """Return the ledger with the entry, and with the time in seconds since the epoch."""
-        reads = {**get_activity_reads(ledger), self.polled.hash: self.at.timestamp()}
-        return _set_activity_reads(ledger.with_retiring_key(self.polled), reads)
-
-
-def get_activity_reads(ledger: Ledger) -> Mapping[str, float]:
-    """Return the times that `RecordActivityRead` has stored, by hash, without damaged ones."""
-    stored = (ledger.extensions or {}).get(_ACTIVITY_READS)
-    reads = stored if isinstance(stored, dict) else {}
-    return {key_hash: at for key_hash, at in reads.items() if isinstance(at, int | float)}
-
-
-def _set_activity_reads(ledger: Ledger, reads: Mapping[str, float]) -> Ledger:
-    """Return the ledger with the times of its enabled old keys, because 0.7.0 rejects any entry."""
-    enabled = {key.hash for key in ledger.retiring if key.disabled_at is None}
-    extensions = dict(ledger.extensions or {})
-    extensions.pop(_ACTIVITY_READS, None)
-    if kept := {key_hash: at for key_hash, at in reads.items() if key_hash in enabled}:
-        extensions[_ACTIVITY_READS] = kept
-    return replace(ledger, extensions=extensions or None)
 
 
 def mark_manually_enabled(key: str) -> SetFields:
@@ -717,7 +682,7 @@ class RecordKeyDisabled:
         ledger = _update_retiring_key(
             ledger, self.key, disabled_at=self.at, enabled_by_hand=False, **_CLEARED_GRACE_FIELDS
         )
-        return _set_activity_reads(ledger, get_activity_reads(ledger))
+        return prune_activity_times(ledger)
 
 
 @dataclass(frozen=True, slots=True)

@@ -276,7 +276,8 @@ class Snapshot:
             is "" if the field was empty, and None if the version is unreadable.
         lookups: by hash, the results of direct key lookups.
         last_active_days: by hash, the last day with requests in a key's activity. It is None if the
-            activity has none, or is unavailable.
+            activity has none, or could not be read.
+        unavailable_activity: the hashes among those whose read failed with a passing error.
         listing: this target's part of a key listing, or None.
         served_key_accepted: whether OpenRouter accepts the served value (``GET /key``), or None if
             that was not tested.
@@ -329,6 +330,7 @@ class Snapshot:
     last_active_days: Mapping[str, date | None] = field(
         default_factory=lambda: EMPTY_MAPPING, kw_only=True
     )
+    unavailable_activity: tuple[str, ...] = field(default=(), kw_only=True)
     listing: TargetListing | None = None
     served_key_accepted: bool | None = None
     served_by_peers: Mapping[str, frozenset[str]] = field(default_factory=dict)

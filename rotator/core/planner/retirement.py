@@ -15,6 +15,7 @@ from datetime import datetime
 from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger import edits
+from rotator.core.ledger.activity_reads import ActivityTime, RecordActivityRead, get_activity_time
 from rotator.core.ledger.model import ClaimKind, RemovalMode, RetiringKey
 from rotator.core.model.actions import (
     DeleteOldKey,
@@ -40,7 +41,14 @@ from rotator.core.rules.conditions import (
 )
 from rotator.core.rules.desired_state import compute_desired_state
 from rotator.core.rules.drain import DesiredState, KeyState, get_retirement_policy, is_drained
-from rotator.core.rules.drain_activity import ACTIVITY_INTERVAL, apply_activity, is_known_by_day
+from rotator.core.rules.drain_activity import (
+    ACTIVITY_INTERVAL,
+    apply_activity,
+    find_activity_retry_time,
+    find_failure_start,
+    find_hidden_use,
+    is_known_by_day,
+)
 from rotator.core.rules.not_switched import find_routine_disable_blocker
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.spending_readings import (
@@ -175,19 +183,26 @@ def _plan_activity_check(
     if snapshot.target.is_customer or not snapshot.may_read_values:
         return None
     now = snapshot.earliest_now
-    since_read = now.timestamp() - edits.get_activity_reads(snapshot.ledger).get(entry.hash, 0)
-    if abs(since_read) < ACTIVITY_INTERVAL.total_seconds() or not snapshot.is_key_valid(entry.hash):
+    ledger = snapshot.ledger
+    read_at = get_activity_time(ledger, ActivityTime.READ, entry.hash)
+    is_current = read_at is not None and abs(now - read_at) < ACTIVITY_INTERVAL
+    if is_current or not snapshot.is_key_valid(entry.hash):
         return None
     if snapshot.request is not None and snapshot.request.compromised:
         return Plan(Reason.NOT_DUE)  # an emergency leaves this key to the next routine reconcile
     if entry.hash not in snapshot.last_active_days:
         return Plan(desired.why, needs=(NeedKeyActivity(entry.hash),))
     polled = apply_activity(entry, key, snapshot.last_active_days[entry.hash], now)
+    hidden_use = find_hidden_use(ledger, polled)
+    has_failed = entry.hash in snapshot.unavailable_activity
+    failing_since = find_failure_start(ledger, entry, now) if has_failed else None
     # `looked_at` postpones the next drain check, so it is set only if the key has to wait.
     if not compute_desired_state(snapshot, polled, key).is_due(now):
         polled = apply_reading(polled, key, get_retirement_policy(snapshot), snapshot.latest_now)
         polled = replace(polled, looked_at=now)
-    return Plan(desired.why, UpdateLedger(edits.RecordActivityRead(polled, now)))
+    return Plan(
+        desired.why, UpdateLedger(RecordActivityRead(polled, now, failing_since, hidden_use))
+    )
 
 
 def _should_take_readings(
@@ -420,6 +435,11 @@ def check_retiring_key(
                 f"{last_use}{cause} rotator disables the old key once it is idle and the "
                 "new key has spent something. If you do not recognize that use, or the application "
                 f"has switched but uses only free models, {retire} to disable the key now."
+            )
+        if find_activity_retry_time(snapshot.ledger, entry.hash, snapshot.earliest_now):
+            advice = (
+                f"{last_use}OpenRouter failed to report the key's activity, so rotator cannot prove "
+                f"that the key is unused, and will retry. If no application needs the key, {retire}."
             )
     if reason is Reason.LEFT_BEHIND:
         is_configured = snapshot.target.is_configured  # commands only accept configured targets

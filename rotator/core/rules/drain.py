@@ -20,6 +20,7 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain_activity import (
     ACTIVITY_INTERVAL,
+    find_activity_retry_time,
     is_known_by_day,
     round_up_to_listed_days,
 )
@@ -326,8 +327,7 @@ def compute_stage_with_peers(
 
     An idle key keeps draining while it awaits the application's switch (`switching`).
     """
-    now = snapshot.earliest_now
-    stages = [compute_stage(entry, get_retirement_policy(snapshot), now, lookup)]
+    records = [(entry, get_retirement_policy(snapshot))]
     is_disabled = entry.disabled_at is not None
     has_grace = entry.removal is RemovalMode.AFTER_GRACE
     for peer in snapshot.peer_entries.get(entry.hash, ()):
@@ -345,8 +345,30 @@ def compute_stage_with_peers(
                 secret_recreated=peer_key.secret_recreated,
                 disabled_at=peer_key.disabled_at,
             )
-            stages.append(compute_stage(with_peer_times, peer.policy, now, lookup))
+            records.append((with_peer_times, peer.policy))
+    stages = (
+        _compute_stage_with_activity(snapshot, key, policy, lookup) for key, policy in records
+    )
     return _wait_for_switch(snapshot, entry, max(stages, key=_wait_order), lookup)
+
+
+def _compute_stage_with_activity(
+    snapshot: Snapshot, entry: RetiringKey, policy: RetirementPolicy, lookup: IssuedKey | None
+) -> RetirementProgress:
+    """Return a key's stage. The key counts as used until a failed read of its activity is retried."""
+    now = snapshot.earliest_now
+    progress = compute_stage(entry, policy, now, lookup)
+    if progress.stage is not RetirementStage.LOOK and progress.why is not Reason.DRAINED:
+        return progress
+    retry_at = find_activity_retry_time(snapshot.ledger, entry.hash, now)
+    if retry_at is None:
+        return progress
+    deadline = entry.get_drain_deadline(policy)
+    if now < deadline:
+        return _build_wait(min(retry_at, deadline), Reason.STILL_USED, RetirementStage.DRAIN)
+    if policy.then is DeadlineAction.DISABLE and entry.minted_by_us:
+        return progress if lookup is None else replace(progress, why=Reason.DEADLINE)
+    return _build_wait(retry_at, Reason.BLOCKED, RetirementStage.BLOCKED)
 
 
 def _wait_for_switch(

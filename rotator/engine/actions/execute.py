@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import assert_never
 
 from rotator.core.ledger import edits
+from rotator.core.ledger.activity_reads import RecordActivityRead
 from rotator.core.ledger.model import Claim, FailureRecord
 from rotator.core.model.actions import (
     Action,
@@ -42,7 +43,12 @@ from rotator.engine.actions.limits import (
     set_key_limit,
 )
 from rotator.engine.actions.recover import fence_secret, recover_claim
-from rotator.engine.actions.retire import delete_old_key, disable_old_key, enable_served_key
+from rotator.engine.actions.retire import (
+    delete_old_key,
+    disable_old_key,
+    enable_served_key,
+    record_activity_read,
+)
 from rotator.engine.actions.rotate import execute_rollback, execute_rotation
 from rotator.engine.context import Context, log
 from rotator.engine.observation.observe import Observation, observe_unreadable_target
@@ -131,6 +137,8 @@ def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:  # noqa: C
             # The key may have been disabled during the lookup, after the snapshot's time, so its
             # quarantine starts now.
             attempt.edit_ledger(replace(edit, at=attempt.latest_now()))
+        case UpdateLedger(RecordActivityRead() as edit):
+            record_activity_read(attempt, edit)
         case UpdateLedger(edit):
             attempt.edit_ledger(edit)
         case RotateKey():

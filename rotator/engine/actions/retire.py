@@ -18,8 +18,10 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
+from rotator.core.formatting import short_hash
 from rotator.core.keys.attachments import filter_guardrails
 from rotator.core.ledger import edits
+from rotator.core.ledger.activity_reads import RecordActivityRead
 from rotator.core.ledger.model import ClaimKind, RemovalMode, RetiringKey, SpendingReading
 from rotator.core.model.actions import DeleteOldKey, DisableOldKey, EnableServedKey
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION
@@ -62,6 +64,20 @@ _MIN_FRESHNESS_WINDOW = timedelta(seconds=1)
 
 _PEER_RETRY_SECONDS = 15.0
 """The delay before a removal is retried that had to wait for other targets."""
+
+
+def record_activity_read(attempt: ActionAttempt, edit: RecordActivityRead) -> None:
+    """Record a request for an old key's activity, and warn if the drain continues without a result."""
+    attempt.edit_ledger(edit)
+    key_hash = edit.polled.hash
+    if key_hash in attempt.snapshot.unavailable_activity and edit.failing_since is None:
+        log.warning(
+            "target %s: the activity of old key %s has been unavailable for a day, so the key counts "
+            "as unused by its last use and its spending, which may omit requests to free models",
+            attempt.snapshot.target.name,
+            short_hash(key_hash),
+            extra={"json_fields": {"reason": Reason.UNAVAILABLE, "key_hash": key_hash}},
+        )
 
 
 def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from fnmatch import fnmatchcase
 
+from rotator.core.formatting import short_hash
 from rotator.core.keys.model import EMPTY_MAPPING, intern_value
 from rotator.core.ledger.model import Ledger, TrackedKey
 from rotator.core.model.actions import (
@@ -410,12 +411,29 @@ def _read_activity(context: Context, observation: Observation, key_hash: str) ->
     try:
         rows = context.issuer.activity(key_hash)
     except ServiceError as error:
-        # A management key needs no permission for the activity, so this must not stop a retirement.
-        log.info("target %s: checking an old key without activity: %s", snapshot.target.name, error)
+        name = snapshot.target.name
+        extra = {"json_fields": {"key_hash": key_hash}}
+        if _is_passing(error):
+            message = "target %s: failed to read the activity of old key %s: %s"
+            log.warning(message, name, short_hash(key_hash), error, extra=extra)
+            unavailable = (*snapshot.unavailable_activity, key_hash)
+            snapshot = replace(snapshot, unavailable_activity=unavailable)
+        else:
+            # The permission for the activity is optional, so a denial must not stop a retirement.
+            log.info(
+                "target %s: checking an old key without activity: %s", name, error, extra=extra
+            )
         rows = ()
     last_day = max((row.day for row in rows if row.counts.requests != 0), default=None)
     days = {**snapshot.last_active_days, key_hash: last_day}
     observation.snapshot = replace(snapshot, last_active_days=days)
+
+
+def _is_passing(error: ServiceError) -> bool:
+    """Return whether a failure may pass, unlike a route that a proxy or a mock denies or lacks."""
+    status = error.status or 0
+    is_denied = 300 <= status < 500 and status not in (408, 429)
+    return isinstance(error, TransientError) and not is_denied
 
 
 def _probe_served_key(context: Context, observation: Observation) -> None:

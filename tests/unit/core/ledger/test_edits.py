@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger import edits
+from rotator.core.ledger.activity_reads import RecordActivityRead
 from rotator.core.ledger.edits import LedgerEdit
 from rotator.core.ledger.model import (
     ClaimKind,
@@ -67,7 +68,7 @@ ALL: tuple[LedgerEdit, ...] = (
     edits.ClearPendingDisable(),
     edits.RecordKeyDeleted(B),
     edits.record_usage_reading(retiring(B, last_used_at=NOW - DAY, quiet_since=NOW - HOUR), NOW),
-    edits.RecordActivityRead(retiring(B), NOW),
+    RecordActivityRead(retiring(B), NOW),
     edits.mark_manually_enabled(B),
     edits.clear_secret_recreated(B),
     edits.MarkLeftBehind(B),
@@ -104,7 +105,9 @@ def test_every_edit_is_in_this_test_and_has_a_name_of_its_own() -> None:
         for member in vars(edits).values()
         if isinstance(member, type) and "apply" in vars(member)
     }
-    assert {type(edit) for edit in ALL} | {edits.CreateLedger} == kinds - {LedgerEdit}
+    assert {type(edit) for edit in ALL} | {edits.CreateLedger} == kinds - {LedgerEdit} | {
+        RecordActivityRead
+    }
     named = {edit.audit_name: type(edit) for edit in ALL}
     notes = {edit.audit_name for edit in ALL if isinstance(edit, edits.SetFields)}
     assert len(named) == len(kinds - {LedgerEdit, edits.SetFields, edits.CreateLedger}) + len(notes)

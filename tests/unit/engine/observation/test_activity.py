@@ -19,6 +19,7 @@ from tests.unit.engine.harness import EngineHarness, operation, target
 
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
+UNAVAILABLE = TransientError("openrouter", "get activity", "HTTP 503", status=503)
 
 
 class FreeApplication:
@@ -156,7 +157,7 @@ def test_a_day_that_has_ended_only_at_openrouter_counts():
         None,
         RejectedError("openrouter", "get activity", "no permission", status=403),
         UnauthorizedError("openrouter", "get activity", "rejected", status=401),
-        TransientError("openrouter", "get activity", "no response"),
+        TransientError("openrouter", "get activity", "a page of a proxy", status=404),
     ],
 )
 def test_without_activity_an_idle_key_is_disabled_when_its_grace_period_ends(error):
@@ -166,6 +167,76 @@ def test_without_activity_an_idle_key_is_disabled_when_its_grace_period_ends(err
     assert not app.works
     assert len(app.reads) == 1
     assert app.harness.ledger().extensions == {"schedule": "every"}
+
+
+@pytest.mark.parametrize("status", [None, 429, 500])
+def test_a_passing_error_postpones_the_disable_until_a_read_succeeds(status):
+    app = FreeApplication()
+    app.error = TransientError("openrouter", "get activity", "failed", status=status)
+    app.run_for(DAY)
+    app.run_for(2 * HOUR, every=HOUR / 4)
+    assert app.works
+    assert [later - earlier for earlier, later in pairwise(app.reads)] == [HOUR, HOUR]
+    assert app.harness.next_wake() - app.reads[-1] < HOUR + timedelta(seconds=5)
+    assert app.harness.ledger().failure is None
+    assert "activity_read_at" not in app.harness.ledger().extensions
+
+    app.error = None
+    app.run_for(HOUR, every=HOUR)
+    assert not app.works
+    assert app.harness.ledger().extensions == {"schedule": "every"}
+
+
+def test_after_a_day_of_failed_reads_an_idle_key_is_disabled_with_a_warning(caplog):
+    app = FreeApplication()
+    app.error = UNAVAILABLE
+    app.run_for(DAY + 21 * HOUR)
+    assert app.works
+
+    app.run_for(3 * HOUR)
+    assert not app.works
+    assert [r.levelname for r in caplog.records if "for a day" in r.message] == ["WARNING"]
+
+
+def test_a_failure_from_before_the_last_use_does_not_count():
+    app = FreeApplication()
+    app.account.use(app.harness.served_hash())
+    app.error = UNAVAILABLE
+    app.run_for(DAY)
+    app.harness.clock.advance(HOUR)
+    app.account.use(app.old, spent=0)
+    app.run_for(30 * HOUR)
+    assert len(app.reads) > 1
+    assert app.works
+
+
+@pytest.mark.parametrize("has_later_reported_use", [False, True])
+def test_after_a_hidden_use_no_failed_read_disables_the_key(has_later_reported_use):
+    app = FreeApplication()
+    app.account.use(app.harness.served_hash())
+    app.run_for(2 * DAY, uses_old_key=True)
+    if has_later_reported_use:
+        app.account.use(app.old, spent=0)
+    app.error = UNAVAILABLE
+    app.run_for(8 * DAY, every=12 * HOUR)
+    assert app.works
+    assert Reason.BLOCKED in app.findings
+
+    retire_keys(operation(app.harness.context, app.harness.targets[0]), None)
+    assert not app.works
+
+
+@pytest.mark.parametrize("then", list(DeadlineAction))
+def test_the_deadline_applies_while_the_activity_is_unavailable(then):
+    app = FreeApplication(then=then, deadline=1.5 * HOUR)
+    app.error = UNAVAILABLE
+    app.run_for(DAY)
+    app.run_for(HOUR, every=HOUR)
+    assert (app.works, app.findings) == (True, [])
+
+    app.run_for(HOUR / 2, every=HOUR / 2)
+    is_kept = then is DeadlineAction.KEEP
+    assert (app.works, Reason.BLOCKED in app.findings) == (is_kept, is_kept)
 
 
 def test_a_disable_that_keeps_failing_reads_the_activity_once_a_day():

@@ -1,0 +1,86 @@
+"""What a ledger records about the requests for an old key's activity, until that key is disabled.
+
+Each entry of `Ledger.extensions` below maps a key's hash to a time, in seconds since the epoch. A
+failure is not stored as a read, because 0.10.0 would take it for proof that the key is idle.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from enum import StrEnum
+from typing import ClassVar
+
+from rotator.core.ledger.model import Ledger, RetiringKey
+from rotator.core.scheduling.timestamps import MAX_TIMESTAMP
+
+
+class ActivityTime(StrEnum):
+    """The names of the entries."""
+
+    READ = "activity_read_at"
+    FIRST_FAILURE = "activity_failing_since"
+    LAST_FAILURE = "activity_failed_at"
+    HIDDEN_USE = "activity_showed_use_at"
+    """A use that `last_used_at` missed. The key's own record loses it at the next reported use."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordActivityRead:
+    """Store a retiring key's updated entry, and that its activity was requested at `at`.
+
+    Attributes:
+        failing_since: the first of the consecutive failures, if this request is to be repeated.
+        hidden_use: a use that only the activity has shown, or None.
+    """
+
+    audit_name: ClassVar[str] = "read_activity"
+
+    polled: RetiringKey
+    at: datetime
+    failing_since: datetime | None = None
+    hidden_use: datetime | None = None
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the entry and the times."""
+        has_failed = self.failing_since is not None
+        times = {
+            ActivityTime.READ: None if has_failed else self.at,
+            ActivityTime.FIRST_FAILURE: self.failing_since,
+            ActivityTime.LAST_FAILURE: self.at if has_failed else None,
+            ActivityTime.HIDDEN_USE: self.hidden_use,
+        }
+        extensions = dict(ledger.extensions or {})
+        for name, at in times.items():
+            seconds = at.timestamp() if at is not None else None
+            extensions[name.value] = {**_get_entry(ledger, name), self.polled.hash: seconds}
+        ledger = replace(ledger.with_retiring_key(self.polled), extensions=extensions)
+        return prune_activity_times(ledger)
+
+
+def get_activity_time(ledger: Ledger, name: ActivityTime, key_hash: str) -> datetime | None:
+    """Return one of a key's times, or None if it is missing or damaged."""
+    seconds = _get_entry(ledger, name).get(key_hash)
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC)
+
+
+def prune_activity_times(ledger: Ledger) -> Ledger:
+    """Return the ledger with only the valid times of its enabled old keys."""
+    enabled = {key.hash for key in ledger.retiring if key.disabled_at is None}
+    extensions = dict(ledger.extensions or {})
+    for name in ActivityTime:
+        extensions.pop(name, None)
+        if kept := {key: at for key, at in _get_entry(ledger, name).items() if key in enabled}:
+            extensions[name.value] = kept
+    return replace(ledger, extensions=extensions or None)
+
+
+def _get_entry(ledger: Ledger, name: ActivityTime) -> dict[str, float]:
+    stored = (ledger.extensions or {}).get(name)
+    if not isinstance(stored, dict):
+        return {}
+    return {
+        key_hash: at
+        for key_hash, at in stored.items()
+        if isinstance(at, int | float) and 0 <= at < MAX_TIMESTAMP.timestamp()
+    }
