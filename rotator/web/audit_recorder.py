@@ -12,7 +12,7 @@ from rotator.core.ledger.edits import PromoteKey
 from rotator.core.ledger.history import HistoryEntry
 from rotator.core.ledger.model import AuditHead
 from rotator.errors import AuditUnavailableError
-from rotator.events import Event, LedgerChange, Phase, Result, Resync
+from rotator.events import GRACE_STEP, Event, LedgerChange, Phase, Result, Resync
 from rotator.ports import AuditSink, Clock, UnsettledIntent
 from rotator.redaction import redact
 
@@ -69,7 +69,7 @@ class AuditRecorder:
                 self.failing = redact(str(error))
             raise
         self.failing = None
-        if event.phase is Phase.OUTCOME:
+        if event.phase is Phase.OUTCOME and not event.op.endswith(f"/{GRACE_STEP}"):
             self._record_outcome(event)
         return head
 

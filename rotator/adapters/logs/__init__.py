@@ -3,9 +3,10 @@
 Every module logs through the standard library. A message is a sentence that contains its values,
 and may be reworded, so programs filter on fields::
 
-    _log.error("target %s: %s", target.name, error, extra={"reason": error.reason})
+    _log.error("target %s: %s", target.name, error)
 
-The fields in ``extra={"json_fields": {...}}`` appear only in the JSON format.
+A `RotatorError` among the arguments adds its `reason`, `service`, `op` and `key_hash`, unless `extra`
+has them. These fields, and those in ``extra={"json_fields": {...}}``, appear only in the JSON format.
 `format.log_context` adds fields to every line of a job, including the lines of libraries.
 
 Logging never stops the program and never prints a credential. Values are masked by field name and

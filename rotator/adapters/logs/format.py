@@ -17,12 +17,14 @@ import structlog
 from structlog.contextvars import bound_contextvars as log_context
 from structlog.typing import EventDict, WrappedLogger
 
+from rotator.errors import RotatorError
 from rotator.redaction import MASK, escape_control_characters, redact
 
 __all__ = ["create_formatter", "log_context"]
 
 _MAX_VALUE_CHARS = 16_384
 _MAX_VALUE_DEPTH = 6
+_ERROR_FIELDS = ("reason", "service", "op", "key_hash")
 
 
 def create_formatter(*, as_json: bool, colours: bool, plain: bool = False) -> logging.Formatter:
@@ -45,13 +47,31 @@ def create_formatter(*, as_json: bool, colours: bool, plain: bool = False) -> lo
         render = [_escape_for_console, renderer]
     collect = partial(_collect_fields, as_json=as_json and not plain)
     return structlog.stdlib.ProcessorFormatter(
-        processors=[collect, structlog.processors.format_exc_info, _redact_fields, *render]
+        foreign_pre_chain=[_extract_error_fields],
+        processors=[collect, structlog.processors.format_exc_info, _redact_fields, *render],
+        pass_foreign_args=True,
     )
 
 
 # --- structlog processors ------------------------------------------------------------------------
 
 _add_extra_fields = structlog.stdlib.ExtraAdder()
+
+
+def _extract_error_fields(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
+    """Add `error_fields`: the reason, service and step of the errors that a record mentions.
+
+    An action's error wraps that of the failed call, so a field that it lacks comes from its cause.
+    """
+    fields: dict[str, object] = {}
+    for error in (*(event.get("positional_args") or ()), *(event.get("exc_info") or ())):
+        cause: object = error
+        while isinstance(cause, RotatorError):
+            for name in _ERROR_FIELDS:
+                if (value := getattr(cause, name, None)) is not None:
+                    fields.setdefault(name, value)
+            cause = cause.__cause__ or cause.__context__
+    return {**event, "error_fields": fields}
 
 
 def _collect_fields(
@@ -76,6 +96,7 @@ def _collect_fields(
     # The first `standard` fixes the order of the keys, and the second restores their values.
     fields = (
         standard
+        | (event.get("error_fields", {}) if as_json else {})
         | structlog.contextvars.get_contextvars()
         | dict(extra)
         | (json_fields if as_json else {})

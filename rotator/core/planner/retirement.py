@@ -113,7 +113,7 @@ def _plan_retiring_key(  # noqa: C901
             return Plan(desired.why, needs=needs)
         desired = compute_desired_state(snapshot, entry, drain_reading)
     if desired.is_due(now):
-        if blocker := _find_retirement_blocker(snapshot, entry, desired, served_key_blocker):
+        if blocker := find_retirement_blocker(snapshot, entry, desired, served_key_blocker):
             return Plan.from_blocker(blocker, wake_at=compute_blocker_expiry(snapshot, blocker))
         allowed_at = _find_next_allowed_time(snapshot.target, snapshot.earliest_now, entry, desired)
         if allowed_at > now:
@@ -219,7 +219,7 @@ def _should_take_readings(
     # A key that another field serves spends for as long as it is served there.
     return not (
         check_key_used_elsewhere(snapshot, entry)
-        or _find_retirement_blocker(snapshot, entry, desired, served_key_blocker)
+        or find_retirement_blocker(snapshot, entry, desired, served_key_blocker)
     )
 
 
@@ -275,7 +275,7 @@ def to_local_wake_time(snapshot: Snapshot, until: datetime) -> datetime:
     return snapshot.now + (until - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
 
 
-def _find_retirement_blocker(
+def find_retirement_blocker(
     snapshot: Snapshot,
     entry: RetiringKey,
     desired: DesiredState,

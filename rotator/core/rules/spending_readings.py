@@ -78,6 +78,12 @@ def _find_last_known_use(
     return max((use for use in uses if use is not None), default=None)
 
 
+def is_spending_late(entry: RetiringKey, policy: RetirementPolicy) -> bool:
+    """Return whether the key's total was first read well after its successor's publication."""
+    since = get_spending_unchanged_time(entry)
+    return since is not None and since > entry.since + _get_billing_delay(policy)
+
+
 def compute_spending_drained_time(entry: RetiringKey, policy: RetirementPolicy) -> datetime | None:
     """Return from when an unchanged total proves that spending has stopped, or None if unread.
 
@@ -87,7 +93,7 @@ def compute_spending_drained_time(entry: RetiringKey, policy: RetirementPolicy) 
     since = get_spending_unchanged_time(entry)
     if since is None:
         return None
-    if since > entry.since + _get_billing_delay(policy):
+    if is_spending_late(entry, policy):
         return since + get_idle_duration_after_late_use(policy)
     return since + max(policy.grace, policy.quiet_for)
 

@@ -30,3 +30,8 @@ def parse_timestamp(text: str) -> datetime:
     if at.tzinfo is None or not is_plausible_timestamp(at):
         raise ValueError(text)
     return at
+
+
+def format_whole_seconds(at: datetime) -> str:
+    """Format a time for the log and the audit trail, such as ``2027-01-08T10:00:00Z``."""
+    return f"{at.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -51,9 +51,11 @@ from rotator.core.model.snapshot import (
     ObservedSecret,
     Snapshot,
 )
+from rotator.core.planner.waits import list_new_grace_periods
 from rotator.core.reasons import Reason
 from rotator.core.rules.spending_readings import apply_first_reading
 from rotator.core.spending.limits import record_handover_spending
+from rotator.engine.actions.grace import report_grace_period
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.fleet_sync import sync_with_fleet
 from rotator.engine.observation.ledgers import parse_ledger_record
@@ -334,7 +336,7 @@ class ActionAttempt:
                     edited = record_handover_spending(self.snapshot, ledger, edited)
                     edited = apply_first_reading(self.snapshot, ledger, edited)
                 self._cancel_enabling_of_adopted_keys(ledger, edited)
-                self._write_ledger_version(edited, edit)
+                write = self._write_ledger_version(edited, edit)
             except CheckAndSetConflictError:
                 self._reload_after_conflict()
                 continue
@@ -343,8 +345,14 @@ class ActionAttempt:
             if holds_claim and written is not None and written.claim is not None:
                 self.claim = written.claim
                 self.claim_written_at = write_started_at
+            self._report_grace_periods(write, ledger)
             return
         raise ActionFailedError(Reason.CONFLICT, is_expected=True)
+
+    def _report_grace_periods(self, write: LedgerChange, before: Ledger | None) -> None:
+        after = replace(self.snapshot, observed_ledger=self.observed_ledger)
+        for key_hash, ends_at in list_new_grace_periods(after, before):
+            report_grace_period(self.context, write, key_hash, ends_at, self.audit_retry_seconds())
 
     def _cancel_enabling_of_adopted_keys(self, ledger: Ledger | None, edited: Ledger) -> None:
         """Keep the rule for unmanaged keys from enabling a key, even after the target is removed."""
@@ -362,6 +370,7 @@ class ActionAttempt:
         retry_seconds: float = 0.0,
         outcome_fields: Callable[[T], dict[str, Any]] | None = None,
         reason_overrides: Mapping[Reason, Reason] = NO_REASON_OVERRIDES,
+        deletes_at: datetime | None = None,
     ) -> T:
         """Send one audited request that changes a key at OpenRouter, under our claim.
 
@@ -376,6 +385,7 @@ class ActionAttempt:
             retry_seconds: see `run_audited`.
             outcome_fields: see `run_audited`.
             reason_overrides: maps generic failure reasons to those that are specific to this step.
+            deletes_at: see `run_audited`.
 
         Returns:
             The result of `call`.
@@ -394,6 +404,7 @@ class ActionAttempt:
                 precondition=precondition,
                 retry_seconds=retry_seconds,
                 outcome_fields=outcome_fields,
+                deletes_at=deletes_at,
             )
         except ServiceError as error:
             is_not_found = isinstance(error, RejectedError) and error.status == 404
@@ -517,8 +528,8 @@ class ActionAttempt:
             raise ActionFailedError(Reason.CONFLICT, detail, is_expected=True)
         self.observed_ledger = current
 
-    def _write_ledger_version(self, ledger: Ledger, edit: LedgerEdit) -> None:
-        """Write the edited ledger by audited check-and-set, and remember the new version.
+    def _write_ledger_version(self, ledger: Ledger, edit: LedgerEdit) -> LedgerChange:
+        """Write the edited ledger by check-and-set, remember its version, and return the intent.
 
         `edit` only names the change in the audit trail. The write also stores the audit trail's
         head and a configured target's retirement policy and schedule. For a configured target without
@@ -575,6 +586,7 @@ class ActionAttempt:
             raw_document=raw_document,
             deletion_time=written.deletion_time,
         )
+        return event
 
     def _encode_document(self, ledger: Ledger) -> Mapping[str, Any]:
         """Return a ledger's document for storage, keeping fields that only newer rotators know."""

@@ -175,9 +175,11 @@ def _to_action_error(
         return error
     cause = to_failure_cause(error)
     is_shutdown = isinstance(error, ShutdownRequestedError)
-    return ActionFailedError(
+    action_error = ActionFailedError(
         cause.reason, cause.detail, retry_after=cause.retry_after, is_expected=is_shutdown
     )
+    action_error.__cause__ = error  # The log takes the service and the step from there.
+    return action_error
 
 
 def _record_action_failure(

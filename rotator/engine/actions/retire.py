@@ -97,11 +97,13 @@ def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:
     read_at = _require_not_served(attempt, action, entry)
     # After the secret, so that the limit on the age of that read covers the files too.
     _require_no_known_copy(attempt, entry)
+    quarantine = get_retirement_policy(attempt.snapshot).quarantine
     intent = attempt.build_intent(KeyDisable, "disable", key_hash=entry.hash)
     result = attempt.change_key(
         intent,
         lambda: attempt.context.issuer.set_disabled(entry.hash, disabled=True),
         precondition=lambda: _require_fresh_read(attempt, read_at),
+        deletes_at=None if entry.never_served else attempt.latest_now() + quarantine,
     )
     propagation_seconds = result.propagation_seconds
     was_enabled = attempt.snapshot.is_key_valid(entry.hash)

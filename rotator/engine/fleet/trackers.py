@@ -161,6 +161,10 @@ class FindingDeduplicator:
                 self._active[scope] = active
             return findings - previous
 
+    def get_active(self, scope: str) -> frozenset[FindingId]:
+        with self._lock:
+            return self._active.get(scope, frozenset())
+
 
 class InheritanceWarnings:
     """Keeps the warnings of each target's last rotation, because commands do not show the log.

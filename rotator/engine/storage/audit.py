@@ -7,11 +7,15 @@ management key.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import replace
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rotator.core.formatting import short_hash
+from rotator.core.reasons import Reason
+from rotator.core.scheduling.timestamps import format_whole_seconds
 from rotator.engine.context import Context, log
 from rotator.errors import (
     AuditUnavailableError,
@@ -29,6 +33,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _RETRY_INTERVAL_SECONDS = 1.0
+
+_REJECTED_KEY_REASONS = frozenset(
+    {Reason.DISABLED_BY_HAND, Reason.DISABLED, Reason.GONE, Reason.EXPIRED, Reason.ACCESS_OVER}
+)
 
 _AWAITED_BY_EVENT = {
     "key.create": "OpenRouter to create the key",
@@ -48,6 +56,7 @@ def run_audited(
     retry_seconds: float = 0.0,
     outcome_fields: Callable[[T], dict[str, Any]] | None = None,
     awaited: str = "",
+    deletes_at: datetime | None = None,
 ) -> T:
     """Audit an intent, make the call, audit its outcome, and return the call's result.
 
@@ -61,6 +70,7 @@ def run_audited(
             be lost.
         outcome_fields: returns additional fields for the outcome, given the call's result.
         awaited: what a slow call is shown to wait for, if the kind of event does not say enough.
+        deletes_at: when the quarantine of the key that the call disables will end, for the log.
 
     Raises:
         AuditUnavailableError: the intent could not be written, and the call was not made; or the
@@ -76,6 +86,11 @@ def run_audited(
             context, replace(intent, phase=Phase.OUTCOME, result=result, **fields), retry_seconds
         )
 
+    def audit_failure(result: Result, error: RotatorError) -> None:
+        error.op = intent.op
+        error.key_hash = intent.key_hash
+        audit_outcome(result, error=str(error))
+
     # The process must not exit between an intent and its outcome.
     with context.fleet.shutdown.track_change():
         append_audit_event(context, intent, retry_seconds)
@@ -84,23 +99,35 @@ def run_audited(
             # the claim may expire or a read may become stale.
             precondition()
         except RotatorError as error:
-            audit_outcome(Result.FAILED, error=str(error))
+            audit_failure(Result.FAILED, error)
             raise
         try:
             with context.show_wait(_describe_wait(intent, awaited)):
                 returned = call()
         except ServiceError as error:
             _handle_provider_error(context, error)
-            audit_outcome(_classify_error(error), error=str(error))
+            audit_failure(_classify_error(error), error)
             raise
         fields = outcome_fields(returned) if outcome_fields is not None else {}
         audit_outcome(Result.DONE, **fields)
         if intent.log_message:
-            key_hash = fields.get("key_hash") or intent.key_hash or ""
-            subject = f"target {intent.target}" if intent.target else "account"
-            extra = {"json_fields": {"audit_event": intent.name, "key_hash": key_hash or None}}
-            log.info("%s: %s %s", subject, intent.log_message, short_hash(key_hash), extra=extra)
+            _log_step(intent, fields.get("key_hash") or intent.key_hash, deletes_at)
         return returned
+
+
+def build_step_fields(intent: Event, key_hash: str | None) -> dict[str, str | None]:
+    """Return the fields that join the log line of a successful step to its audit event."""
+    return {"audit_event": intent.name, "op": intent.op, "key_hash": key_hash or None}
+
+
+def _log_step(intent: Event, key_hash: str | None, deletes_at: datetime | None) -> None:
+    subject = f"target {intent.target}" if intent.target else "account"
+    message = f"{intent.log_message} {short_hash(key_hash or '')}"
+    fields = build_step_fields(intent, key_hash)
+    if deletes_at is not None:
+        fields["until"] = format_whole_seconds(deletes_at)
+        message += f", which will be deleted after {fields['until']} (`quarantine`)"
+    log.info("%s: %s", subject, message, extra={"json_fields": fields})
 
 
 def _describe_wait(intent: Event, awaited: str) -> str:
@@ -121,8 +148,7 @@ def append_audit_event(context: Context, event: Event, retry_seconds: float = 0.
             context.audit.append(event)
             return
         except AuditUnavailableError as error:
-            extra = {"json_fields": {"reason": error.reason}}
-            log.error("the audit trail cannot be written: %s", error, extra=extra)
+            log.error("the audit trail cannot be written: %s", error)
             if context.clock.monotonic() + _RETRY_INTERVAL_SECONDS > deadline:
                 raise
             context.clock.sleep(_RETRY_INTERVAL_SECONDS)
@@ -161,6 +187,11 @@ def audit_command(
         detail=detail,
     )
     append_audit_event(context, event)
+
+
+def choose_attention_level(reason: str | None) -> int:
+    """Return the log level of a target's problem. A rejected served key is an outage."""
+    return logging.ERROR if reason in _REJECTED_KEY_REASONS else logging.WARNING
 
 
 def audit_attention(
@@ -205,7 +236,7 @@ def _handle_provider_error(context: Context, error: ServiceError) -> None:
             context.issuer.whoami_management()
         except UnauthorizedError as unauthorized:
             context.rate_limiter.block_writes(str(unauthorized))
-        except ServiceError:
-            log.warning("failed to check the management key after a 403 response")
+        except ServiceError as failure:
+            log.warning("failed to check the management key after a 403 response: %s", failure)
     elif isinstance(error, UnauthorizedError):
         context.rate_limiter.block_writes(str(error))

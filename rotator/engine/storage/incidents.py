@@ -18,7 +18,7 @@ from rotator.core.model.incidents import (
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
-from rotator.engine.storage.audit import audit_attention
+from rotator.engine.storage.audit import audit_attention, choose_attention_level
 from rotator.engine.storage.documents import StoredDocument
 from rotator.errors import AuditUnavailableError, ServiceError, ShutdownRequestedError
 from rotator.ports import LedgerStore
@@ -73,7 +73,8 @@ def audit_restored_file(context: Context, target: Target) -> None:
 def _audit(
     context: Context, target: Target, detail: str, reason: str | None = None, key: str | None = None
 ) -> None:
-    log.warning("target %s: %s", target.name, detail, extra={"reason": reason} if reason else None)
+    extra = {"reason": reason, "json_fields": {"key_hash": key}} if reason else None
+    log.log(choose_attention_level(reason), "target %s: %s", target.name, detail, extra=extra)
     audit_attention(context, target.name, detail, reason, key)
 
 

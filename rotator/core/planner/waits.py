@@ -1,0 +1,126 @@
+"""Explains what an old key waits for before it is disabled, for the log and the audit trail."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import datetime
+
+from rotator.core.ledger.activity_reads import ActivityTime, get_activity_time
+from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.retirement import find_retirement_blocker
+from rotator.core.reasons import Reason
+from rotator.core.rules.desired_state import compute_desired_state
+from rotator.core.rules.drain import (
+    RetirementProgress,
+    RetirementStage,
+    compute_next_lookup_time,
+    get_retirement_policy,
+)
+from rotator.core.rules.spending_readings import get_idle_duration_after_late_use, is_spending_late
+from rotator.core.rules.switching import is_awaiting_switch
+from rotator.core.scheduling.durations import format_duration
+from rotator.core.scheduling.windows import find_next_opening
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Why an old key stays enabled after its grace period.
+
+    Attributes:
+        cause: sentences that name the setting. They are the same for as long as the cause is.
+        until: the earliest time at which the wait can end, or None if that is unknown.
+    """
+
+    key: str
+    reason: Reason
+    cause: str
+    until: datetime | None = None
+
+
+def list_new_grace_periods(
+    snapshot: Snapshot, before: Ledger | None
+) -> Iterator[tuple[str, datetime]]:
+    """Yield the key and the end of each grace period that has begun or restarted since `before`."""
+    if snapshot.delivers_key and snapshot.ledger.is_delivery_pending:
+        return  # The delivery starts the grace period.
+    for entry in _list_waiting_keys(snapshot.ledger):
+        earlier = before.find_retiring_key(entry.hash) if before is not None else None
+        if earlier is not None and (earlier.since, earlier.removal) == (entry.since, entry.removal):
+            continue
+        progress = compute_desired_state(snapshot, entry)
+        if isinstance(progress, RetirementProgress) and progress.stage is RetirementStage.GRACE:
+            assert progress.until is not None
+            yield entry.hash, progress.until
+
+
+def list_drain_waits(snapshot: Snapshot, ledger: Ledger) -> Iterator[Wait]:
+    """Yield the wait of each key that a recorded drain check has not shown to be unused.
+
+    The causes follow from the ledger, so a process can tell which of them an earlier one has seen.
+    """
+    policy = get_retirement_policy(snapshot)
+    for entry in _list_waiting_keys(ledger):
+        if get_activity_time(ledger, ActivityTime.LAST_FAILURE, entry.hash) is not None:
+            cause = (
+                "It counts as used while its activity cannot be read, and `drain.deadline` applies."
+            )
+            yield Wait(entry.hash, Reason.STILL_USED, cause)
+        elif entry.looked_at is not None and entry.looked_at >= entry.since + policy.grace:
+            until = compute_next_lookup_time(entry, policy)
+            yield Wait(entry.hash, Reason.STILL_USED, _explain_drain(snapshot, entry), until)
+
+
+def list_postponed_steps(snapshot: Snapshot) -> Iterator[Wait]:
+    """Yield the wait of each key whose drain check or disable is due, although the plan is idle."""
+    now = snapshot.earliest_now
+    for entry in _list_waiting_keys(snapshot.ledger):
+        lookup = snapshot.lookups.get(entry.hash)
+        desired = compute_desired_state(snapshot, entry, lookup.key if lookup else None)
+        if not desired.is_due(now):
+            continue
+        if blocker := find_retirement_blocker(snapshot, entry, desired, None):
+            # A finding that needs attention and a failure have their own lines.
+            if not blocker.attention and blocker.reason is not Reason.BACKING_OFF:
+                yield Wait(entry.hash, blocker.reason, blocker.sentence)
+        elif (opening := find_next_opening(snapshot.target.policy, now)) > now:
+            cause = "The policy's `windows` or `blackouts` do not allow disabling it now."
+            yield Wait(entry.hash, Reason.NOT_DUE, cause, opening)
+
+
+def _list_waiting_keys(ledger: Ledger) -> list[RetiringKey]:
+    return [
+        entry
+        for entry in ledger.retiring
+        if entry.removal is RemovalMode.AFTER_GRACE and entry.disabled_at is None
+    ]
+
+
+def _explain_drain(snapshot: Snapshot, entry: RetiringKey) -> str:
+    policy = get_retirement_policy(snapshot)
+    quiet_for = f"{format_duration(policy.quiet_for)} (`drain.quiet_for`)"
+    if entry.last_used_at is not None and entry.last_used_at > entry.since:
+        evidence = "It was used after it was replaced"
+    elif entry.usage and is_spending_late(entry, policy):
+        evidence = "Its spending may include use after it was replaced"
+    else:
+        evidence = ""
+    if evidence:
+        idle = get_idle_duration_after_late_use(policy)
+        setting = (
+            "`drain.deadline`" if idle == policy.deadline else "`grace` plus `drain.quiet_for`"
+        )
+        cause = f"{evidence}, so it must be idle for {format_duration(idle)} ({setting})."
+    elif entry.last_used_at is not None:
+        cause = f"It must be idle for {quiet_for}."
+    else:
+        cause = (
+            f"OpenRouter reports no last use, so it must be idle for another {quiet_for}. Unless "
+            'OpenRouter shows that it was never used, that also needs `drain.evidence = "usage"`.'
+        )
+    if is_awaiting_switch(snapshot, entry, policy):
+        cause += (
+            " The new key must also spend something, to show that the application has switched."
+        )
+    return cause

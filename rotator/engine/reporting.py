@@ -1,0 +1,165 @@
+"""Logs and audits what a reconcile finds: a target's problems, their ends, and its waits."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from rotator.core.formatting import short_hash
+from rotator.core.ledger.model import FailureRecord, Ledger
+from rotator.core.ledger.schedule_record import has_unrecorded_change
+from rotator.core.model.actions import Finding, Plan
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.rotation import compute_rotation_due
+from rotator.core.planner.status import HIDDEN_FAILURE_REASONS, build_target_status
+from rotator.core.planner.waits import Wait, list_drain_waits, list_postponed_steps
+from rotator.core.reasons import Reason
+from rotator.core.rules.conditions import check_key_served_twice
+from rotator.core.scheduling.durations import format_duration
+from rotator.core.scheduling.timestamps import format_whole_seconds
+from rotator.engine.context import Context, log
+from rotator.engine.storage.audit import audit_attention, choose_attention_level
+from rotator.errors import AuditUnavailableError, RotatorError
+
+# The scopes of `FindingDeduplicator` have a space, which no target's name has.
+_FAILURE_SCOPE = "{} failure"
+_REJECTION_SCOPE = "{} rejection"
+_WAIT_SCOPE = "{} wait"
+
+
+def log_failure(context: Context, name: str, error: RotatorError) -> None:
+    """Log a target's failure, and remember to log its end."""
+    reason = str(error.reason)
+    level = logging.WARNING if reason == Reason.RATE_LIMITED else logging.ERROR
+    log.log(level, "target %s: %s", name, error, extra={"reason": reason})
+    # The end of an outage is logged once for all targets, as its beginning was.
+    if not error.already_logged:
+        scope = _FAILURE_SCOPE.format(name)
+        context.fleet.findings.record(scope, frozenset({(reason, None)}), complete=False)
+
+
+def log_recovery(context: Context, name: str, stored: FailureRecord | None) -> None:
+    """Log the end of the failures that this process has logged, or that it found `stored`."""
+    findings = context.fleet.findings
+    scope = _FAILURE_SCOPE.format(name)
+    reasons = {reason for reason, _ in findings.get_active(scope)}
+    if stored is not None and stored.reason not in HIDDEN_FAILURE_REASONS:
+        reasons.add(str(stored.reason))
+    findings.record(scope, frozenset())
+    for reason in sorted(reasons):
+        _log_resolved(name, reason, None)
+
+
+def audit_rejection(context: Context, name: str, failure: FailureRecord) -> None:
+    """Audit that the store rejects a target's secret or ledger, once until that is resolved."""
+    reason = str(failure.reason)
+    scope = _REJECTION_SCOPE.format(name)
+    if context.fleet.findings.record(scope, frozenset({(reason, None)}), complete=False):
+        with suppress(AuditUnavailableError):  # already logged
+            audit_attention(context, name, failure.detail, reason)
+
+
+def report_findings(context: Context, snapshot: Snapshot, plan: Plan) -> None:
+    """Log and audit each finding that needs attention when it begins, and log its end.
+
+    Raises:
+        AuditUnavailableError: the audit trail could not be written.
+    """
+    name = snapshot.target.name
+    is_complete = plan.has_complete_findings
+    findings = build_target_status(snapshot, plan).findings if is_complete else plan.findings
+    current = {(str(found.reason), found.key): found for found in findings if found.attention}
+    tracker = context.fleet.findings
+    previous = tracker.get_active(name)
+    for finding_id in tracker.record(name, frozenset(current), complete=is_complete):
+        finding = current[finding_id]
+        level = _choose_level(snapshot, plan, finding)
+        extra = {"reason": finding.reason, "json_fields": {"key_hash": finding.key}}
+        log.log(level, "target %s: %s", name, finding.sentence, extra=extra)
+        audit_attention(context, name, finding.sentence, str(finding.reason), finding.key)
+    if not is_complete:
+        return
+    tracker.record(_REJECTION_SCOPE.format(name), frozenset())
+    # A key's problem that gives way to another, as `not_switched` does to `blocked`, has not ended.
+    continued_keys = {key for _, key in current.keys() - previous if key is not None}
+    for reason, key in previous.difference(current):
+        if key not in continued_keys and (
+            snapshot.target.is_configured or reason == Reason.BLOCKED
+        ):
+            _log_resolved(name, reason, key)
+
+
+def _choose_level(snapshot: Snapshot, plan: Plan, finding: Finding) -> int:
+    if snapshot.target.is_configured:
+        return choose_attention_level(finding.reason)
+    # The target may belong to another configuration, whose process reports it.
+    is_past_deadline = finding.reason is Reason.BLOCKED and plan.has_complete_findings
+    return logging.WARNING if is_past_deadline else logging.DEBUG
+
+
+def _log_resolved(name: str, reason: str, key: str | None) -> None:
+    # Not the field `reason`, on which users' alerts about the problem itself match.
+    extra = {"json_fields": {"resolved": reason, "key_hash": key}}
+    log.info("target %s: the problem `%s` has ended", name, reason, extra=extra)
+
+
+def log_waits(context: Context, snapshot: Snapshot, plan: Plan, before: Ledger | None) -> None:
+    """Log the waits that are new since the reconcile began with the ledger `before`."""
+    ledger = snapshot.observed_ledger.ledger
+    if ledger is None or not log.isEnabledFor(logging.INFO):
+        return
+    name = snapshot.target.name
+    if ledger is not before:
+        _log_next_rotation(snapshot, before)
+        earlier = list_drain_waits(snapshot, before) if before is not None else ()
+        known = {(wait.cause, wait.key) for wait in earlier}
+        for wait in list_drain_waits(snapshot, ledger):
+            if (wait.cause, wait.key) not in known:
+                _log_wait(name, wait)
+    if plan.has_complete_findings and snapshot.target.is_configured:
+        # These waits write nothing, so only this process knows that it has logged them.
+        waits = {(str(wait.reason), wait.key): wait for wait in list_postponed_steps(snapshot)}
+        new = context.fleet.findings.record(_WAIT_SCOPE.format(name), frozenset(waits))
+        for wait_id in waits.keys() & new:
+            _log_wait(name, waits[wait_id])
+
+
+def _log_wait(name: str, wait: Wait) -> None:
+    until = format_whole_seconds(wait.until) if wait.until is not None else None
+    log.info(
+        "target %s: old key %s stays enabled %s. %s",
+        name,
+        short_hash(wait.key),
+        f"until at least {until}" if until else "after its grace period",
+        wait.cause,
+        extra={"json_fields": {"reason": wait.reason, "key_hash": wait.key, "until": until}},
+    )
+
+
+def _log_next_rotation(snapshot: Snapshot, before: Ledger | None) -> None:
+    """Log when an application's key is due, if the key or its stored schedule is new."""
+    target = snapshot.target
+    policy = target.policy
+    served = snapshot.served
+    if served is None or target.is_customer or not target.is_configured:
+        return
+    is_same_key = before is not None and before.served and before.served.hash == served.hash
+    if before is not None and is_same_key and not has_unrecorded_change(before, policy):
+        return
+    due = compute_rotation_due(snapshot)
+    if due is None or snapshot.hold is not None or check_key_served_twice(snapshot):
+        return
+    cause = f"`{due.reason}`"
+    if due.reason is Reason.CRON:
+        cause = f"`cron`, with a `min_age` of {format_duration(policy.min_age)}"
+    elif due.reason is Reason.ADOPTED:
+        cause = "it was already overdue; see `daemon.adopt_over`"
+    until = format_whole_seconds(due.at)
+    log.info(
+        "target %s: key %s is due for rotation at %s (%s)",
+        target.name,
+        short_hash(served.hash),
+        until,
+        cause,
+        extra={"json_fields": {"key_hash": served.hash, "until": until}},
+    )

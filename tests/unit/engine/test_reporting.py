@@ -1,0 +1,193 @@
+"""The log explains each wait and each problem once, with fields that join it to the audit trail."""
+
+import io
+import json
+import logging
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+import pytest
+
+from rotator.adapters.logs import configure_logging
+from rotator.core.model.request import OperatorRequest, RollbackSelection
+from rotator.core.target import Blackout, DrainPolicy, RotationPolicy
+from rotator.engine.operations.hold import place_hold
+from rotator.errors import TransientError
+from rotator.events import Phase
+from rotator.web.audit_recorder import AuditRecorder
+from tests.support.fakes.faults import Kind
+from tests.unit.engine.harness import EngineHarness, operation, target
+
+MINUTE = timedelta(minutes=1)
+HOUR = timedelta(hours=1)
+POLICY = RotationPolicy(grace=10 * MINUTE, drain=DrainPolicy(quiet_for=HOUR), quarantine=HOUR)
+
+
+class LoggedEngine(EngineHarness):
+    """A target whose first key, `old`, has just been used."""
+
+    def __post_init__(self):
+        super().__post_init__()
+        self.clock.on_advance = lambda: None
+        self.stream = io.StringIO()
+        configure_logging("info", "json", self.stream)
+        self.run()
+        self.old = self.served_hash()
+        self.account.use(self.old)
+        self.clock.advance(MINUTE)
+
+    def lines(self, text="", **fields):
+        lines = map(json.loads, self.stream.getvalue().splitlines())
+        return [line for line in lines if text in line["event"] and fields.items() <= line.items()]
+
+    def events(self, op):
+        return [event for _, event in self.trail.lines if event.op == op]
+
+    def rotate(self):
+        return self.run(request=OperatorRequest())
+
+    def run_once_every(self, interval, times):
+        for _ in range(times):
+            self.clock.advance(interval)
+            self.process.boot()
+            self.run()
+
+    def fail(self, call, kind):
+        self.faults.choose = lambda _, name, __: kind if name == call else None
+
+
+@pytest.fixture
+def engine():
+    return LoggedEngine((target(policy=POLICY),))
+
+
+def assert_until(line, expected):
+    assert line["until"] in line["event"]
+    assert abs(datetime.fromisoformat(line["until"]) - expected) < timedelta(seconds=3)
+
+
+def test_the_grace_period_is_logged_and_audited_once_with_its_end(engine):
+    engine.rotate()
+    ends_at = engine.clock.now() + POLICY.grace
+    engine.run_once_every(4 * MINUTE, 3)
+
+    (line,) = engine.lines("is in its grace period", key_hash=engine.old)
+    assert_until(line, ends_at)
+    assert line["op"] == engine.lines("now serves")[-1]["op"].replace("/publish", "/grace")
+    assert [(e.name, e.phase, e.key_hash, e.change) for e in engine.events(line["op"])] == [
+        ("ledger.change", phase, engine.old, f"grace until {line['until']}") for phase in Phase
+    ]
+
+
+def test_the_grace_period_is_not_counted_as_a_write(engine):
+    recorder = AuditRecorder(engine.context.audit, engine.clock)
+    engine.process.context = replace(engine.context, audit=recorder)
+    engine.rotate()
+    assert (recorder.steps["ledger.change", "done"], recorder.rotations) == (2, 1)
+
+
+def test_a_rollback_begins_a_grace_period_and_a_leak_does_not(engine):
+    engine.rotate()
+    new = engine.served_hash()
+    engine.run(request=OperatorRequest(rollback=RollbackSelection(engine.old)))
+    engine.exempt_keys.update([engine.old, new])
+    engine.run(request=OperatorRequest(compromised=True))
+    assert [line["key_hash"] for line in engine.lines("grace period")] == [engine.old, new]
+
+
+@pytest.mark.parametrize(
+    ("is_used_again", "cause"),
+    [(False, "1h (`drain.quiet_for`)"), (True, "(`grace` plus `drain.quiet_for`)")],
+)
+def test_scheduled_runs_explain_the_drain_once_and_announce_the_deletion(
+    engine, is_used_again, cause
+):
+    engine.rotate()
+    engine.clock.advance(MINUTE)
+    if is_used_again:
+        engine.account.use(engine.old)
+    engine.run_once_every(10 * MINUTE, 10)
+
+    (wait,) = engine.lines("stays enabled", key_hash=engine.old, reason="still_used")
+    assert cause in wait["event"]
+    disabled_at = engine.ledger().find_retiring_key(engine.old).disabled_at
+    assert datetime.fromisoformat(wait["until"]) <= disabled_at
+    (disabled,) = engine.lines("will be deleted", audit_event="key.disable")
+    assert_until(disabled, disabled_at + POLICY.quarantine)
+
+
+def test_a_blackout_is_named_once(engine):
+    engine.rotate()
+    today = engine.clock.now().date()
+    blackout = Blackout(today, today + timedelta(days=1))
+    engine.targets = (target(policy=replace(POLICY, blackouts=(blackout,))),)
+    engine.run_for(3 * HOUR)
+    (wait,) = engine.lines("stays enabled")
+    assert "`blackouts`" in wait["event"]
+
+
+def test_a_hold_is_named_once(engine):
+    engine.rotate()
+    place_hold(operation(engine.context, engine.targets[0]), "freeze")
+    engine.run_for(3 * HOUR)
+    assert len(engine.lines(reason="held")) == 1
+
+
+def test_each_new_key_s_due_time_is_logged_once(engine):
+    engine.rotate()
+    due_at = engine.clock.now() + POLICY.every
+    engine.run_once_every(HOUR, 2)
+    _, line = engine.lines("is due for rotation")
+    assert_until(line, due_at)
+
+
+@pytest.mark.parametrize(
+    ("call", "kind", "step", "service", "level"),
+    [
+        ("create", Kind.REFUSED, "mint", "openrouter", "error"),
+        ("create", Kind.LIMITED, "mint", "openrouter", "warning"),
+        ("write", Kind.REFUSED, "publish", "vault", "error"),
+        ("write_ledger", Kind.REFUSED, "claim", "vault", "error"),
+    ],
+)
+def test_a_failure_names_its_audit_event_and_its_end_is_logged_once(
+    engine, call, kind, step, service, level
+):
+    engine.fail(call, kind)
+    engine.rotate()
+    (line,) = engine.lines("target app", level=level, service=service)
+    _, outcome = engine.events(line["op"])
+    assert outcome.op.endswith(step)
+    assert line.get("key_hash") == outcome.key_hash
+    assert "audit_event" not in line
+    assert engine.lines("has ended") == []
+
+    engine.fail(None, None)
+    engine.run_for(2 * HOUR)
+    assert [end["resolved"] for end in engine.lines("has ended")] == [line["reason"]]
+
+
+def test_a_scheduled_run_logs_the_end_of_an_earlier_run_s_failure(engine):
+    engine.fail("create", Kind.REFUSED)
+    engine.rotate()
+    engine.run_once_every(HOUR, 2)
+    assert len(engine.lines(resolved="mint_refused")) == 1
+
+
+def test_a_rejected_served_key_is_an_error_whose_end_is_logged_once(engine):
+    engine.exempt_keys.add(engine.old)
+    for is_disabled in (True, True, False, False):
+        engine.account.set_disabled(engine.old, is_disabled)
+        engine.run(full=True)
+        assert len(engine.lines(reason="disabled_by_hand", level="error")) == 1
+        assert len(engine.lines(resolved="disabled_by_hand")) == (0 if is_disabled else 1)
+
+
+def test_any_logged_error_adds_its_fields_unless_they_are_given(engine):
+    error = TransientError("vault", "read", "no response")
+    log = logging.getLogger("rotator.test")
+    log.warning("%s: %s", "argument", error)
+    log.warning("traceback", exc_info=error)
+    log.warning("%s", error, extra={"reason": "explicit"})
+    reasons = [line["reason"] for line in engine.lines(service="vault")]
+    assert reasons == ["unavailable", "unavailable", "explicit"]
