@@ -190,6 +190,7 @@ class SimulationChecker(InvariantChecker):
         self.console_keys: set[str] = set()
         self.put_by_operator: set[str] = set()
         self.enabled_at: dict[str, datetime] = {}
+        self.enabled_after_rollback: set[str] = set()
         self.invalidated_at: dict[str, datetime] = {}
         self.usage_at_manual_delete: dict[str, float] = {}
         self.verified_at: dict[str, datetime] = {}
@@ -647,7 +648,10 @@ class SimulationChecker(InvariantChecker):
         if key_hash in self.emergencies.get(self.sent.holder, ()):
             raise BrokenInvariantError(f"{key_hash[:8]} is enabled by its own leak response")
         for name in self.leaked_from(key_hash, self.sent.at - self.claim_timeout):
-            raise BrokenInvariantError(f"{key_hash[:8]} leaked from {name}, and is enabled")
+            if not self.was_rolling_back(name, key_hash, self.sent.at):
+                raise BrokenInvariantError(f"{key_hash[:8]} leaked from {name}, and is enabled")
+            # The request outlived its rollback. rotator cannot recall it, but must undo it.
+            self.enabled_after_rollback.add(key_hash)
 
     def _check_not_deactivated(
         self, name: str, verb: str, tolerance: timedelta = timedelta()
@@ -989,6 +993,10 @@ class SimulationChecker(InvariantChecker):
             stopped: when fault injection stopped.
             leftover: the keys with a marker that were not served at that time.
         """
+        for key_hash in sorted(self.enabled_after_rollback):
+            is_restored = self._targets_serving(key_hash) and not self.leaked_from(key_hash)
+            if self.account.accepts(key_hash) and not is_restored:
+                return f"the leaked key {key_hash[:8]} was not disabled again"
         served, ledger = self.serving[name], self.readable_ledger(name)
         if self.all_targets[name].access is not AccessState.ACTIVE:
             return self._why_not_deactivated(name, leftover)

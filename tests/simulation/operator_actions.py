@@ -401,7 +401,7 @@ def _spend(sim: Simulation, target: Target, rng: random.Random) -> Applied:
         return False
     key = sim.account.keys[key_hash]
     remaining = key.limit_remaining
-    spent = 5.0 if remaining is None else remaining * rng.choice((0.5, 1.0))
+    spent = 5.0 if remaining is None else max(remaining, 0.0) * rng.choice((0.5, 1.0))
     sim.checker.spent[key_hash].append((sim.scheduler.now(), remaining))
     after = None if remaining is None else remaining - spent
     total = (key.usage or 0.0) + spent

@@ -171,7 +171,7 @@ DELIVERY_CELLS = tuple(
 
 PREREQUISITES: dict[str, tuple[tuple[Literal["fault", "weather", "hand"], str, str], ...]] = {
     "openrouter.enable": (("hand", "paste_back", "vault.write_ledger (disabled)"),),
-    "openrouter.whoami_management": (("weather", "401", "openrouter.create"),),
+    "openrouter.whoami_management": (("fault", Kind.FORBIDDEN, "openrouter.create"),),
     "vault.write (secret.fence)": (("fault", Kind.DIE_AFTER, "openrouter.create"),),
     "vault.members": (("hand", "suspend_target", "vault.write_ledger (claim)"),),
     "vault.write (secret.withdraw)": (("hand", "end_target", "vault.write_ledger (claim)"),),

@@ -19,6 +19,7 @@ from tests.simulation.campaign import FULL_COVERAGE_SEEDS, Totals, run, run_scen
 from tests.simulation.scenario import (
     ALL_CELLS,
     ALL_CONDITIONS,
+    CELLS,
     Injection,
     generate_scenario,
     has_rule,
@@ -165,6 +166,18 @@ def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is
     (key,) = checker.usage_at_manual_delete
     assert checker.verified_at[key] < checker.invalidated_at[key] < checker.put_at[key]
     assert sim.account.accepts(checker.serving["app0"])
+
+
+def test_a_leaked_key_that_is_enabled_after_its_rollback_has_ended_is_disabled_again() -> None:
+    sim, broken = run_scenario(generate_scenario(1798671005240))
+    assert broken is None
+    (key,) = sim.checker.enabled_after_rollback
+    assert not sim.account.accepts(key)
+
+
+def test_seeds_that_aim_at_the_lookup_of_the_management_key_reach_it() -> None:
+    seeds = [seed for seed, (step, _) in enumerate(CELLS) if step == "openrouter.whoami_management"]
+    assert any(run_scenario(generate_scenario(seed))[0].hits[CELLS[seed]] for seed in seeds[:3])
 
 
 RULE_SEEDS = [seed for seed in range(1, 400) if has_rule(seed)]

@@ -375,6 +375,13 @@ class InvariantChecker:
                 names.append(path.removeprefix(folder))
         return names
 
+    def was_rolling_back(self, name: str, key_hash: str, at: datetime) -> bool:
+        """Return whether a target's ledger had the claim of a rollback to a key at that time."""
+        versions = self.vault.paths[f"{FakeLedgers.prefix}targets/{name}"]
+        documents = [version.data for version in versions if version.created_time <= at]
+        claim = _raw_claim(documents[-1]) or {}
+        return (claim.get("kind"), claim.get("key")) == (ClaimKind.ROLLBACK, key_hash)
+
     def _belongs_to_deactivated_target(self, key_hash: str) -> bool:
         """Return whether a deactivated target tracks a key that no active target serves."""
         ledgers = {target: self._readable_ledger(target.name) for target in self.targets}
