@@ -418,7 +418,15 @@ def _identify(hooks: Iterable[Hook]) -> Iterator[HookInfo]:
             is_command=not isinstance(hook.call, str),
             application=str(hook.directory) if _has_form_of_add(hook) else None,
             name=_format_name(number, hook),
+            command_id=_identify_command(hook),
         )
+
+
+def _identify_command(hook: Hook) -> str | None:
+    """Return a digest of a hook's command, whose arguments may include a credential."""
+    if isinstance(hook.call, str):
+        return None
+    return hashlib.sha256(json.dumps(hook.call).encode()).hexdigest()[:16]
 
 
 def _has_form_of_add(hook: Hook) -> bool:

@@ -169,22 +169,28 @@ class _Delivery:
         """
         context = self._context
         snapshot = self._attempt.snapshot
-        if not snapshot.target.files or not snapshot.select_hooks(HookEvent.PUBLISHED):
+        hooks = snapshot.select_hooks(HookEvent.PUBLISHED)
+        if not snapshot.target.files or not hooks:
             return
         deadline = context.clock.monotonic() + _MAX_LOCK_WAIT_SECONDS
         path = snapshot.target.files[0]
-        application = path.rpartition("/")[0]
+        # systemd counts starts by unit, and one unit can have files in several directories.
+        commands = (hook.command_id for hook in hooks if hook.command_id and not hook.is_push)
+        identifiers = frozenset({path.rpartition("/")[0], *commands})
         restarts = context.fleet.restarts
         is_urgent = is_delivery_urgent(snapshot)
         while (now := context.clock.monotonic()) <= deadline:
-            may_restart = is_urgent or not restarts.is_at_limit(application, now)
-            if may_restart and (lock := context.files.try_lock(path)) is not None:
+            if (lock := context.files.try_lock(path)) is not None:
                 held_locks.enter_context(lock)
-                break
+                if restarts.try_begin(identifiers, now, force=is_urgent):
+                    break
+                held_locks.close()
             if context.is_stopping():
                 raise ShutdownRequestedError("asked to stop")
             context.clock.sleep(_LOCK_POLL_SECONDS)
-        held_locks.callback(lambda: restarts.record(application, context.clock.monotonic()))
+        else:
+            restarts.try_begin(identifiers, now, force=True)
+        held_locks.callback(lambda: restarts.end(identifiers, context.clock.monotonic()))
         ledger = self._require_deliverable_key()
         # A file that this attempt changed may have been changed after the other process's restart.
         if self._action.replacements:

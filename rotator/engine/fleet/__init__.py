@@ -23,6 +23,7 @@ from rotator.engine.fleet.caches import (
     UsageCache,
 )
 from rotator.engine.fleet.key_index import KeyIndex
+from rotator.engine.fleet.restarts import RestartHistory
 from rotator.engine.fleet.shutdown_barrier import ShutdownBarrier
 from rotator.engine.fleet.trackers import (
     DeadKeyTracker,
@@ -31,7 +32,6 @@ from rotator.engine.fleet.trackers import (
     InheritanceWarnings,
     InterruptedClaims,
     LimitHistory,
-    RestartHistory,
 )
 
 

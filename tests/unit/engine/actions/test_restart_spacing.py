@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.model.request import OperatorRequest
+from rotator.engine.fleet.restarts import RestartHistory
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.applications import RESTART
 from tests.unit.engine.delivery_harness import DeliveryHarness
@@ -43,3 +44,13 @@ def test_the_restart_after_a_leak_does_not_wait(harness):
     rotate(harness, OperatorRequest(compromised=True))
     harness.run()  # a daemon finishes what the emergency has left
     assert harness.restarts[4] - harness.restarts[0] < SYSTEMD_START_LIMIT_INTERVAL
+
+
+def test_restarts_that_other_workers_are_still_running_count():
+    history = RestartHistory()
+    agents = [frozenset({f"/srv/agent{number}", "command"}) for number in range(5)]
+    assert [history.try_begin(agent, 0, force=False) for agent in agents] == [True] * 4 + [False]
+    assert history.try_begin(frozenset({"/srv/shop", "another command"}), 0, force=False)
+    history.end(agents[0], 30)
+    assert not history.try_begin(agents[4], 39, force=False)
+    assert history.try_begin(agents[4], 40, force=False)
