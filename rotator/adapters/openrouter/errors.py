@@ -35,6 +35,8 @@ _MAX_PROXY_RETRY_AFTER_SECONDS = 300.0
 
 _CHECK_BASE_URL_HINT = "check that openrouter.base_url points to OpenRouter, and check any proxy"
 
+_MISSING_ROUTE_STATUSES = frozenset({404, 405, 501})
+
 _DAILY_QUOTA_PATTERN = re.compile(r"(?i)\brpd\b|\bper[ _-]?day\b|\bdaily\b")
 _POSSIBLE_KEY_PATTERN = re.compile(r"[A-Za-z0-9_+/=-]{24,}", re.ASCII)
 """Any text that could be a key, whatever its format."""
@@ -113,6 +115,8 @@ class RequestContext:
         creates_key: whether the response may contain a new key, which must be masked.
         uses_management_key: whether the credential is the management key.
         key_source: where the management key is stored, or "" if that is unknown.
+        required_route: the request's route if every account has it, so that a 404 shows that the
+            server is not OpenRouter.
     """
 
     operation: str
@@ -121,6 +125,7 @@ class RequestContext:
     creates_key: bool = False
     uses_management_key: bool = True
     key_source: str = ""
+    required_route: str = ""
 
 
 def is_known_no_op(result: RequestResult) -> bool:
@@ -169,6 +174,9 @@ def to_service_error(
     detail, advice = (
         result.problem if isinstance(result, NoResponse) else _describe_response(result, context)
     )
+    if context.required_route and status in _MISSING_ROUTE_STATUSES:
+        detail = f"the server has no route `{context.required_route}` ({detail})"
+        advice = f"{_CHECK_BASE_URL_HINT}; to try rotator without an account, run `rotator sandbox`"
     if outcome_unknown:
         return OutcomeUnknownError(SERVICE, operation, detail, advice, status=status)
     if isinstance(result, NoResponse):
