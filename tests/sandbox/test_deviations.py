@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import fields
+from functools import partial
 from typing import Any
 
 import httpx
@@ -153,6 +154,21 @@ def daily_usage_at_midnight(caller: Caller, clock: ManualClock) -> list[float]:
     return before_and_after_a_minute(clock, lambda: caller.get(key)["usage_daily"])
 
 
+def usage_after_spending(caller: Caller, clock: ManualClock) -> list[float]:
+    key = caller.create()[1]
+    caller.account.spend(key["hash"], 3)
+    return before_and_after_a_minute(clock, lambda: caller.get(key)["usage"])
+
+
+def calls_after_raising_and_lowering(caller: Caller, clock: ManualClock) -> list[int]:
+    authorization, key = caller.create(limit=0)
+    call = partial(status, caller.account.complete, authorization, {})
+    assert caller.update(key, limit=5)["limit"] == 5
+    after_raising = before_and_after_a_minute(clock, call)
+    caller.update(key, limit=0)
+    return [*after_raising, call()]
+
+
 # By switch: its value, a probe, and what the probe observes without and with the switch.
 CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "last_used_at_frozen": (True, use_is_shown("a/b"), [True, True], [False, False]),
@@ -193,6 +209,13 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "patch_ignores_null": (True, patched_limit(limit=None), None, 5),
     "existence_checked_before_permission": (True, read_only_change_of_unknown_key, 403, 404),
     "usage_reset_lag_seconds": (60, daily_usage_at_midnight, [0, 0], [3, 0]),
+    "spending_lag_seconds": (40, usage_after_spending, [3, 3], [0, 3]),
+    "raised_limit_lag_seconds": (
+        25,
+        calls_after_raising_and_lowering,
+        [200, 200, 403],
+        [403, 200, 403],
+    ),
 }
 
 

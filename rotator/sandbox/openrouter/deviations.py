@@ -125,3 +125,10 @@ class Deviations:
     # Usage windows reset at midnight UTC.
     usage_reset_lag_seconds: float = 0
     """The management API shows the previous window's usage for this long after midnight."""
+
+    # Spending and a raised limit take effect immediately. On the real service, they were measured
+    # to take 30 to 40 and about 25 seconds (chetto1983/Aura, 02-OPENROUTER-API.md, 2026-09-08).
+    spending_lag_seconds: float = field(default=0, kw_only=True)
+    """A request's cost counts toward usage, limits and credits only after this delay."""
+    raised_limit_lag_seconds: float = field(default=0, kw_only=True)
+    """A key shows its raised or removed limit, but the previous limit is enforced for this long."""

@@ -140,6 +140,9 @@ class KeyEndpoints(AccountState):
             if changes.get("workspace_id", key.workspace_id) != key.workspace_id:
                 self._leave_workspace(key)
             self._set_disabled(key, disabled=changes.pop("disabled", was_disabled))
+            if changes.get("limit", key.limit) != key.limit:
+                key.previous_limit = key.enforced_limit(self.now())
+                key.previous_limit_until = self._delay_end(self.deviations.raised_limit_lag_seconds)
             for name, value in changes.items():
                 setattr(key, name, value)
             key.updated_at = self.now()

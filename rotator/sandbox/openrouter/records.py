@@ -86,6 +86,16 @@ class ModelUsage:
         )
 
 
+@dataclass(frozen=True, slots=True)
+class _LaggingCharge:
+    """The cost of a request on the UTC day `day`, which the account shows from `shown_at` on."""
+
+    day: datetime
+    shown_at: datetime
+    usd: float
+    byok: float
+
+
 @dataclass(slots=True)
 class Key:
     """A stored key. The account keeps only the hash, never the plaintext."""
@@ -120,6 +130,11 @@ class Key:
     """The USD spent on each UTC day, as a pair: OpenRouter credits, and BYOK spending."""
     model_usage: dict[tuple[date, str], ModelUsage] = field(default_factory=dict, kw_only=True)
     """The same spending, by UTC day and model."""
+    lagging_charges: list[_LaggingCharge] = field(default_factory=list, kw_only=True)
+    """Spending that counts only after a delay, and is therefore not in `spent`."""
+    previous_limit: float | None = field(default=None, kw_only=True)
+    previous_limit_until: datetime | None = field(default=None, kw_only=True)
+    """The time until which `previous_limit` is still enforced, if it is the lower limit."""
 
     def expired(self, now: datetime) -> bool:
         """Return whether the key has expired by `now`. A key without an expiry never does."""
@@ -143,11 +158,27 @@ class Key:
             for tag in self.tags
         )
 
-    def spend(self, usd: float, byok: float, now: datetime, model: str = DEFAULT_MODEL) -> None:
+    def enforced_limit(self, now: datetime) -> float | None:
+        """Return the limit that requests are checked against, which can lag behind a raise."""
+        previous = self.previous_limit if _is_before(now, self.previous_limit_until) else None
+        return min((limit for limit in (previous, self.limit) if limit is not None), default=None)
+
+    def spend(
+        self,
+        usd: float,
+        byok: float,
+        now: datetime,
+        model: str = DEFAULT_MODEL,
+        *,
+        shown_at: datetime | None = None,
+    ) -> None:
         """Add credit spending (`usd`) and BYOK spending, both in USD, to the UTC day of `now`."""
         day = window_start("daily", now)
-        before = self.spent.get(day, (0.0, 0.0))
-        self.spent[day] = (before[0] + usd, before[1] + byok)
+        if shown_at is None:
+            before = self.spent.get(day, (0.0, 0.0))
+            self.spent[day] = (before[0] + usd, before[1] + byok)
+        else:
+            self.lagging_charges.append(_LaggingCharge(day, shown_at, usd, byok))
         usage = self.model_usage.get((day.date(), model), ModelUsage())
         self.model_usage[day.date(), model] = usage + ModelUsage(usd, byok, requests=1)
 
@@ -158,6 +189,11 @@ class Key:
         """
         start = window_start(reset, now)
         days = [spent for day, spent in self.spent.items() if day >= start]
+        days += [
+            (charge.usd, charge.byok)
+            for charge in self.lagging_charges
+            if charge.day >= start and charge.shown_at <= now
+        ]
         return sum(usd for usd, _ in days), sum(byok for _, byok in days)
 
     def remaining(self, now: datetime) -> float | None:

@@ -35,7 +35,7 @@ class SpendingEndpoints(AccountState):
         `usd` is charged to the account's credits, and `byok` is the BYOK spending in USD.
         """
         with self._lock:
-            self._keys[hash_].spend(usd, byok, self.now(), model)
+            self._charge(self._keys[hash_], usd, byok, model)
             self._record_use(self._keys[hash_])
 
     def add_delayed_spending(self, hash_: str, usd: float) -> None:
@@ -94,7 +94,7 @@ class SpendingEndpoints(AccountState):
                 raise ApiError(403, f"{reason} ({window} limit)", metadata)
             if self._total_usage() >= self.total_credits and not self.deviations.billed_by_invoice:
                 raise ApiError(402, "Insufficient credits", {"limit_source": "openrouter_credits"})
-            key.spend(0.0 if free else self.completion_cost, 0.0, now, model)
+            self._charge(key, 0.0 if free else self.completion_cost, 0.0, model)
             if not (free and self.deviations.last_used_at_ignores_free_calls):
                 self._record_use(key)
             message = {"role": "assistant", "content": "This is the sandbox."}
@@ -107,6 +107,11 @@ class SpendingEndpoints(AccountState):
                 "choices": [{"index": 0, "finish_reason": "stop", "message": message}],
                 "usage": {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2},
             }
+
+    def _charge(self, key: Key, usd: float, byok: float, model: str) -> None:
+        """Record a request's cost, which a deviation may hide for a while."""
+        shown_at = self._delay_end(self.deviations.spending_lag_seconds)
+        key.spend(usd, byok, self.now(), model, shown_at=shown_at)
 
     def _record_use(self, key: Key) -> None:
         """Update a key's `last_used_at`, unless a deviation freezes or delays the update."""
@@ -131,8 +136,9 @@ class SpendingEndpoints(AccountState):
         owners = {key.hash, key.workspace_id, key.creator_user_id}
         budgets = [budget for budget in self.budgets if budget.of in owners]
         budgets += self._policy_budgets(key)
-        if key.limit is not None and not (key.limit == 0 and self.deviations.zero_limit_unlimited):
-            key_limit = (key.limit, key.limit_reset, key.include_byok_in_limit)
+        limit = key.enforced_limit(self.now())
+        if limit is not None and not (limit == 0 and self.deviations.zero_limit_unlimited):
+            key_limit = (limit, key.limit_reset, key.include_byok_in_limit)
             budgets.append(Budget("key_limit", key.hash, *key_limit))
         budgets.sort(key=lambda budget: get_args(BudgetScope).index(budget.scope))
         return [
