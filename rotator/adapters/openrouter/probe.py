@@ -117,12 +117,13 @@ class OpenRouterProbe:
         """Request a key's deletion, and return the raw response, even for a failure."""
         return self._send("DELETE", f"/keys/{key_hash}")
 
-    def complete(self, secret: Secret, model: str) -> ProbeResponse:
-        """Return the raw response to a one-token completion with the key `secret`.
+    def complete(self, secret: Secret, model: str, max_tokens: int = 1) -> ProbeResponse:
+        """Return the raw response to a completion with the key `secret`.
 
         The request may cost credits.
         """
-        body = {"model": model, "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 1}
+        messages = [{"role": "user", "content": "Hi"}]
+        body = {"model": model, "messages": messages, "max_tokens": max_tokens}
         return self._send("POST", "/chat/completions", credential=secret, body=body)
 
     def _send(

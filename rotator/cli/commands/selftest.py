@@ -121,7 +121,7 @@ def selftest(
 ) -> int:
     """Test rotator's assumptions about OpenRouter against your own account.
 
-    The test takes one to three minutes. It creates a few test keys, which have a limit of at most $0.01 and
+    The test takes one to four minutes. It creates a few test keys, which have a limit of at most $0.01 and
     expire in an hour. It deletes them afterwards, even after a failure or Ctrl-C. By default it
     spends nothing. It changes no other keys, so it is safe to run while the daemon is running.
 
@@ -198,9 +198,11 @@ def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
         "and takes about a minute."
     )
     most = 10 if options.free_model else 2
+    minutes = 10 if options.free_model else 3
     print_notice(
         f"to check `last_used_at`, it will call {options.free_model or FREE_ROUTER} up to {most} "
-        f"times with a test key, which adds up to {most} minutes."
+        f"times with a test key, which adds up to {minutes} minutes. "
+        "A rate-limited call is repeated once."
     )
     if options.paid_model:
         print_notice(

@@ -152,6 +152,6 @@ class Probe(Protocol):
         """Request a key's deletion, and return the raw response, even for a failure."""
         ...
 
-    def complete(self, secret: Secret, model: str) -> ProbeResponse:
-        """Request one token from a model, and return the raw response, even for a failure."""
+    def complete(self, secret: Secret, model: str, max_tokens: int = 1) -> ProbeResponse:
+        """Request a completion from a model, and return the raw response, even for a failure."""
         ...

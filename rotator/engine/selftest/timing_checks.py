@@ -30,8 +30,13 @@ _MAX_PROPAGATION_SECONDS = 120.0
 """Seconds after which the test stops waiting, whatever OpenRouter has announced."""
 
 _LAST_USED_TIMEOUT_SECONDS = 300.0
-_BRIEF_LAST_USED_TIMEOUT_SECONDS = 40.0
+_BRIEF_LAST_USED_TIMEOUT_SECONDS = 60.0
+"""Longer than the 30 to 40 seconds after which OpenRouter has been seen to show spending."""
+
 _MODEL_CALL_INTERVAL_SECONDS = 60.0
+_MODEL_RETRY_SECONDS = 5.0
+_FREE_REQUEST_TOKENS = 16
+"""According to OpenRouter's SDK, some providers reject a lower `max_tokens`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,16 +185,16 @@ def check_deleted_key_not_found(run: SelftestRun) -> Iterator[AssumptionResult]:
 def check_last_used_at(run: SelftestRun) -> Iterator[AssumptionResult]:
     """Yield a passed result if free requests set `last_used_at` and later advance it.
 
-    With `--free-model`, this takes up to ten minutes. Otherwise it takes up to two, which is too
+    With `--free-model`, this takes up to ten minutes. Otherwise it takes up to three, which is too
     short to refute the assumption, so every failure only skips the check.
     """
     if run.options.free_model is not None:
         yield _test_last_used_at(run, run.options.free_model, _LAST_USED_TIMEOUT_SECONDS)
         return
     timeout = run.probe.timeout
-    # A request that starts just before the deadline must also end within the two minutes.
+    # A request that starts just before the deadline must also end within the three minutes.
     run.probe.timeout = min(timeout, 25.0)
-    run.calls.deadline = run.calls.clock.monotonic() + 90.0
+    run.calls.deadline = run.calls.clock.monotonic() + 150.0
     try:
         result = _test_last_used_at(run, FREE_ROUTER, _BRIEF_LAST_USED_TIMEOUT_SECONDS)
     except (InconclusiveError, KeyCreationRejectedError) as error:
@@ -226,17 +231,28 @@ def _use_until_recorded(
 
     A failed model call or key read raises `InconclusiveError`.
     """
-    next_call = 0.0
+    # The wait begins after the first response, so that a slow model does not shorten it.
+    _call_free_model(run, key, model)
+    next_call = _MODEL_CALL_INTERVAL_SECONDS
     for elapsed in run.calls.polls(seconds, interval=10.0):
         if next_call <= elapsed < seconds:
             next_call += _MODEL_CALL_INTERVAL_SECONDS
-            # Bypass `calls`, because a busy model's 429 is not a rate limit of the account.
-            response = run.probe.complete(key.secret, model)
-            if not response.ok or "choices" not in (response.body or {}):
-                raise InconclusiveError(f"the model call failed: {response.summary}")
+            _call_free_model(run, key, model)
         current = run.get_key(key.hash)
         if not current.ok:
             raise InconclusiveError(f"a test key could not be read: {current.summary}")
         if (value := current.data.get("last_used_at")) not in (None, previous):
             return value, elapsed
     return None
+
+
+def _call_free_model(run: SelftestRun, key: ThrowawayKey, model: str) -> None:
+    """Request a completion, with one retry after a 429. A failure raises `InconclusiveError`."""
+    # Bypass `calls`, because a busy model's 429 is not a rate limit of the account.
+    response = run.probe.complete(key.secret, model, _FREE_REQUEST_TOKENS)
+    delay = response.retry_after or _MODEL_RETRY_SECONDS
+    if response.status == HTTPStatus.TOO_MANY_REQUESTS and delay <= _MODEL_CALL_INTERVAL_SECONDS:
+        run.calls.sleep(delay)
+        response = run.probe.complete(key.secret, model, _FREE_REQUEST_TOKENS)
+    if not response.ok or "choices" not in (response.body or {}):
+        raise InconclusiveError(f"the model call failed: {response.summary}")

@@ -24,6 +24,7 @@ from rotator.sandbox.openrouter import key_hash
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
 from tests.integration.cli.selftest.harness import add_key
 from tests.support.command_line import run_cli
+from tests.support.delays import measured_delays
 from tests.support.loopback import CERTIFICATE
 from tests.support.markdown import FENCE, first_column, part
 from tests.support.network import Proxy, Tls
@@ -179,7 +180,7 @@ def assert_last_used_at_skipped(stand: Stand, reason: str) -> None:
 @pytest.mark.parametrize("switch", ["frozen", "ignores_free_calls", "missing"])
 def test_by_default_a_last_used_at_that_does_not_move_is_skipped(stand: Stand, switch) -> None:
     setattr(stand.sandbox.account.deviations, f"last_used_at_{switch}", True)
-    assert_last_used_at_skipped(stand, "last_used_at was not set in 40 s of use")
+    assert_last_used_at_skipped(stand, "last_used_at was not set in 60 s of use")
 
 
 @pytest.mark.parametrize(
@@ -198,10 +199,10 @@ def test_by_default_an_error_in_the_check_of_last_used_at_changes_no_exit_code(
     assert_last_used_at_skipped(stand, reason)
 
 
-def test_by_default_the_check_of_last_used_at_ends_in_two_minutes_if_requests_are_slow(
+def test_by_default_the_check_of_last_used_at_ends_in_three_minutes_if_requests_are_slow(
     stand: Stand, monkeypatch
 ) -> None:
-    stand.sandbox.account.deviations.last_used_at_frozen = True
+    stand.sandbox.account.deviations.last_used_at_lag_seconds = 40
     stand.write(timeout="1m", claim_timeout="5m")
     send = OpenRouterClient.send
     started = []
@@ -215,7 +216,24 @@ def test_by_default_the_check_of_last_used_at_ends_in_two_minutes_if_requests_ar
 
     monkeypatch.setattr(OpenRouterClient, "send", send_slowly)
     assert_last_used_at_skipped(stand, "too slow")
-    assert stand.times() - started[0] < timedelta(minutes=2)
+    assert stand.times() - started[0] < timedelta(minutes=3)
+
+
+def test_the_measured_delays_a_slow_model_and_one_429_fail_no_check(stand: Stand, monkeypatch):
+    stand.sandbox.account.deviations = measured_delays()
+    stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, path="*/completions", retry_after=20))
+    send = OpenRouterClient.send
+    tokens = []
+
+    def send_to_slow_model(client, method, path, *args, **options):
+        if path.endswith("/completions"):
+            tokens.append(options["body"]["max_tokens"])
+            SystemClock().sleep(5)
+        return send(client, method, path, *args, **options)
+
+    monkeypatch.setattr(OpenRouterClient, "send", send_to_slow_model)
+    assert "last_used_at" in checks_with(selftest(stand), "pass")
+    assert tokens == [16, 16, 16]
 
 
 def test_the_free_router_as_an_option_gets_the_long_wait(stand: Stand) -> None:
