@@ -16,6 +16,7 @@ from docs.tables import iter_settings
 from rotator.config import load
 from rotator.config.schema import VaultAuth
 from rotator.config.targets import PolicyTable, TargetKeyTable
+from rotator.config.validation import iter_values
 from rotator.core.target import KeySettings, RotationPolicy
 from tests.support.modules import product_files
 from tests.support.paths import ROOT
@@ -47,6 +48,12 @@ def value_at(document: Any, key: str) -> Any:
     return document
 
 
+def parse_commented_settings(text: str) -> dict[str, Any]:
+    """Return the settings in comments, each in the table that the example names for it."""
+    text = re.sub(r"(?m)^# More settings for (.+):$", r"# \1", text)
+    return tomllib.loads("\n".join(re.findall(r"(?m)^# ((?:[a-z_.]+ = |\[).*)", text)))
+
+
 def test_the_example_loads_without_warnings() -> None:
     config = load(EXAMPLE)
     assert config.warnings == ()
@@ -56,21 +63,36 @@ def test_the_example_loads_without_warnings() -> None:
 @pytest.mark.parametrize("key", SCHEMA)
 def test_the_example_has_every_key_with_its_default(key: str) -> None:
     text = EXAMPLE.read_text()
-    field, active = SCHEMA[key], tomllib.loads(text)
-    shown = tomllib.loads(re.sub(r"(?m)^# (?=[a-z_]+ = |\[)", "", text))
+    field = SCHEMA[key]
     if key.startswith("vault.auth.") and key != "vault.auth.method":
         assert key.rpartition(".")[2] + " = " in text
         return
-    if field.is_required():
-        # [store] is commented out, because it cannot be combined with [vault].
-        value_at(shown if key.startswith("store.") else active, key)
-    elif field.get_default(call_default_factory=True) is None:
-        value_at(shown, key)
-        if key != "group.max_limit":  # `check` warns if it is missing
-            with pytest.raises(KeyError):
-                value_at(active, key)
-    else:
-        assert equals_default(field, value_at(shown, key))
+    try:
+        value = value_at(tomllib.loads(text), key)
+    except KeyError:
+        value = value_at(parse_commented_settings(text), key)
+    has_default = (
+        not field.is_required() and field.get_default(call_default_factory=True) is not None
+    )
+    # Only root can create the default audit file, and a copy of the example must work for any user.
+    if has_default and key != "audit.path":
+        assert equals_default(field, value)
+
+
+def test_the_first_screen_is_the_whole_configuration() -> None:
+    lines = EXAMPLE.read_text().splitlines(keepends=True)
+    active = tomllib.loads("".join(lines))
+    assert tomllib.loads("".join(lines[:24])) == active
+    assert active.keys() == {"instance", "openrouter", "vault", "audit", "target", "policy"}
+
+
+def test_the_example_mentions_no_unknown_setting() -> None:
+    for path, _ in iter_values(parse_commented_settings(EXAMPLE.read_text())):
+        key = ".".join(part for part in path if isinstance(part, str))
+        key = re.sub(r"(policy|plan)\.\w+", r"\1.NAME", key)
+        assert not key or any(
+            f"{known}.".startswith(f"{key}.") or key == f"{known}.file" for known in SCHEMA
+        ), key
 
 
 def test_each_login_method_is_mounted_under_its_name_by_default() -> None:
