@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from itertools import groupby
 
 import click
@@ -93,7 +94,7 @@ def _find_text(words: tuple[str, ...]) -> str:
     anchor = anchor or alias_anchor
     pages = load_pages()
     if name not in pages:
-        hint = format_suggestion(name, pages) or "run `rotator docs` to list the pages"
+        hint = _suggest_page_or_search(name, words)
         raise click.UsageError(f"the manual has no page {name!r}; {hint}")
     page = pages[name]
     text = page.section_text(anchor) if anchor else page.text
@@ -106,6 +107,17 @@ def _find_text(words: tuple[str, ...]) -> str:
         hint = format_suggestion(anchor, anchors) or f"run `rotator docs {name}` to read all of it"
         raise click.UsageError(f"the page {name!r} has no section {anchor!r}; {hint}")
     return text
+
+
+def _suggest_page_or_search(name: str, words: tuple[str, ...]) -> str:
+    """Return the next step after an unknown page, whose name may be a topic or a misspelling."""
+    pages = load_pages()
+    if not search_manual(" ".join(words)):
+        return format_suggestion(name, pages) or "run `rotator docs` to list the pages"
+    search = f"run `rotator docs --search {shlex.join(words)}`"
+    # The manual has this word, so a page with a merely similar name is about something else.
+    suggestion = format_suggestion(name, (page for page in pages if name in page or page in name))
+    return f"{suggestion} Otherwise, {search}" if suggestion else search
 
 
 def _describe_contributor_page(name: str) -> str:

@@ -23,8 +23,8 @@ LATE_USE_REPORTED_FOR = timedelta(days=1)
 
 LIKELY_CAUSES = (
     "Likely causes: the application was not restarted, it saved a copy of the key (for example in "
-    "its database), its container kept the old environment or mounts the old file, or someone "
-    "else has the key."
+    "its database), its container kept the old environment or mounts the old file, Vault Agent or "
+    "a secrets operator has not passed on the new key, or someone else has the key."
 )
 
 

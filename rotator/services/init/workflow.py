@@ -27,6 +27,7 @@ from rotator.core.keys.discovery import (
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.observation.discovery import recover_groups
 from rotator.errors import RejectedError
+from rotator.ports import SecretVersion
 from rotator.services.common.clock import current_time
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.init.access import InitAccess, open_vault
@@ -156,7 +157,7 @@ def _inspect_vault(
         default = _suggest_first_secret(paths, mounts, search_result.folders)
         target = _choose_first_target(default, request, console, prompts)
         target = replace(target, secret=strip_api_data_segment(vault, target.secret))
-        console.report(f"rotator will create a first key in {target.secret}.")
+        console.report(_describe_first_key(search, target))
         targets = (target,)
     secrets = [target.secret for target in targets]
     state = state or choose_new_state(writable, secrets, keys.values(), current_time())
@@ -234,6 +235,21 @@ def _choose_first_target(
         if prompts is None:
             raise InvalidRequestError(problem)
         console.warn(problem)
+
+
+def _describe_first_key(search: VaultSearch, target: ProposedTarget) -> str:
+    """Return how the target gets its first key. rotator fills only an empty field by itself."""
+    ((_, secret),) = search.read([target.secret], lambda: False)
+    promise = f"rotator will create a first key in {target.secret}"
+    if not isinstance(secret, SecretVersion):
+        return f"{promise} if its field {target.field} is empty. The secret could not be read."
+    if secret.fields is None or secret.fields.get_secret(target.field) is None:
+        return f"{promise}."
+    return (
+        f"The field {target.field} of {target.secret} already has a value, which rotator leaves "
+        f"alone. If that is a placeholder, run `rotator rotate {target.name} --overwrite-foreign` "
+        "to replace it with a first key."
+    )
 
 
 def _report_unwritable_secrets(

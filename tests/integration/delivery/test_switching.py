@@ -40,7 +40,13 @@ def test_use_within_the_grace_period_and_an_idle_application_raise_no_warning(ap
 def test_after_late_use_the_key_stays_enabled_until_the_new_key_has_spent(app, old_key):
     use_old_key(app, old_key, hours=25)
     output = app.wait(code=3)
-    for cause in ("not restarted", "saved a copy", "mounts the old file", "someone else"):
+    for cause in (
+        "not restarted",
+        "saved a copy",
+        "mounts the old file",
+        "Vault Agent",
+        "someone else",
+    ):
         assert cause in output
     app.drain()  # the warning ends a day after the last use
     app.wait(code=3, days=6)

@@ -93,6 +93,8 @@ class TestCommand:
     @pytest.mark.parametrize(
         ("arguments", "message"),
         [
+            ("check", "'check'; run `rotator docs --search check`"),
+            ("back", 'did you mean "backup"? Otherwise, run `rotator docs --search back`'),
             ("bakup", 'did you mean "backup"?'),
             ("../../etc/passwd", "run `rotator docs` to list the pages"),
             ("backup shedule", 'did you mean "schedule"?'),

@@ -91,6 +91,17 @@ def test_without_any_key_there_is_a_target_for_a_first_one(newcomer: Newcomer) -
     assert "OPENROUTER_API_KEY" in newcomer.sandbox.vault.read("apps/billing")["data"]
 
 
+def test_a_placeholder_gets_the_command_that_replaces_it(newcomer: Newcomer) -> None:
+    newcomer.sandbox.vault.write("apps/billing", {"OPENROUTER_API_KEY": "changeme"})
+    output = " ".join(newcomer.call("--yes", "secret/apps/billing").output.split())
+    assert "will create a first key" not in output
+    assert "changeme" not in output
+    assert "`rotator rotate billing --overwrite-foreign`" in output
+    result = newcomer.rotator("rotate", "billing", "--overwrite-foreign", "--yes")
+    assert result.exit_code == 0, result.output
+    assert "sk-or-" in newcomer.sandbox.vault.read("apps/billing")["data"]["OPENROUTER_API_KEY"]
+
+
 def test_a_first_key_does_not_go_into_a_folder(newcomer: Newcomer) -> None:
     newcomer.sandbox.vault.write("apps/billing", {"PORT": "80"})
     assert newcomer.call("--yes", "secret/apps").exit_code == 0
