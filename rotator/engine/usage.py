@@ -57,7 +57,8 @@ def update_usage(
 ) -> Mapping[str, BudgetUsage]:
     """Update the cached usage from a listing, and return each target's spending against its limit.
 
-    The usage is saved only if a key has disappeared, and the targets, if any, are observed.
+    The usage is saved only if a key has disappeared or the cache has no readings of keys, and the
+    targets, if any, are observed.
 
     The cache is left unchanged if it has no figures for today yet, or around midnight UTC.
     """
@@ -72,11 +73,17 @@ def update_usage(
         and _is_from_same_day(previous, current)
         and not is_near_daily_reset(current.observed_at)
     ):
-        if (observed or not context.fleet.index.all_targets()) and any(
+        # Only this process knows what a key that disappeared had spent.
+        has_lost_key = any(
             key.spent.seen_at == previous.observed_at and current.keys.get(key_prefix) is key
             for key_prefix, key in previous.keys.items()
+        )
+        # First readings include the ledgers' totals of deleted keys. If another process has stored
+        # readings of those keys by now, a later merge would count them twice.
+        has_first_readings = bool(observed and current.keys and not previous.keys)
+        if has_first_readings or (
+            has_lost_key and (observed or not context.fleet.index.all_targets())
         ):
-            # Only this process knows what the key that disappeared had spent.
             save_usage(context, observed, account)
         else:
             context.fleet.usage.store(current)
