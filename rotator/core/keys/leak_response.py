@@ -163,6 +163,7 @@ StopStrategy = (
 
 CONSOLE_KEYS_URL = "https://openrouter.ai/settings/keys"
 _OTHER_RULE = "another installation of rotator may have disabled it only until its limit resets"
+DISABLED_ONLY_WARNING = f"the key is only disabled. To keep it from being enabled again, delete it at {CONSOLE_KEYS_URL}"
 MANUAL_DELETE_ADVICE = f"Run the command again, or delete the key yourself at {CONSOLE_KEYS_URL}."
 
 
@@ -250,7 +251,7 @@ def format_forced_stop_advice(hashes: tuple[str, ...]) -> str:
 def format_other_rule_warning(key_hash: str) -> str:
     return (
         f"the key may work again, because {_OTHER_RULE}. To revoke the key for good, run "
-        f"`rotator keys disable {short_hash(key_hash)}` there, or delete it with `echo {key_hash} | rotator leaked --yes`"
+        f"`rotator keys disable {short_hash(key_hash)}` there, or delete it at {CONSOLE_KEYS_URL}"
     )
 
 

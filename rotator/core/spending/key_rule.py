@@ -258,6 +258,13 @@ def is_at_limit(key: IssuedKey) -> bool:
     return key.limit is not None and (key.is_limit_exhausted or spent >= key.limit)
 
 
+def may_have_stopped_at_limit(key: IssuedKey) -> bool:
+    """Return whether a key's spending fits a disabling at its limit, now or before the reset."""
+    limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+    is_idle = not count_against_limit(limit, key)
+    return bool(key.limit) and is_at_limit(replace(key, limit_reset=None) if is_idle else key)
+
+
 def is_near_reset(reset: LimitReset | None, now: datetime) -> bool:
     """Return whether a period's counter may belong to either of two periods."""
     resets_at = get_limit_period_end(reset, now - RESET_LAG)

@@ -140,7 +140,7 @@ class LeakCandidates:
         reported: the whole and masked keys, or the hashes if the input has nothing else.
         incidental: the hashes in an input that also has keys. They need their own confirmation,
             because application logs contain the hashes of healthy keys.
-        is_log: whether the reported hashes appear among other words, as in a log.
+        is_log: whether the reported hashes or masked keys appear among other words, as in a log.
     """
 
     reported: tuple[LeakCandidate, ...]
@@ -176,15 +176,16 @@ def find_candidates(data: bytes) -> LeakCandidates:
         for candidate in digits
         if key_hashes.isdisjoint((candidate.as_hash().hash, candidate.as_key().hash))
     )
+    has_words = any(map(str.isalnum, _HASH_PATTERN.sub("", remainder)))
     if keys or masked:
-        return LeakCandidates((*keys, *masked), hashes)
+        return LeakCandidates((*keys, *masked), hashes, is_log=has_words or bool(keys and masked))
     if not hashes:
         cause = "the text has no OpenRouter key; keys begin with sk-or-"
         next_step = "If a scanner redacted its report, scan again without redaction"
         accepted = "A key's SHA-256 is accepted too, and so is its 12-digit id without other text"
         raise InvalidRequestError(f"{cause}. {accepted}. {next_step}")
     _validate_key_count(len(hashes))
-    return LeakCandidates(hashes, is_log=any(map(str.isalnum, _HASH_PATTERN.sub("", remainder))))
+    return LeakCandidates(hashes, is_log=has_words)
 
 
 def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[MaskedKey]]:

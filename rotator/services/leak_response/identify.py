@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
-from rotator.core.keys.leak_response import LeakAssessment
+from rotator.core.keys.leak_response import DISABLED_ONLY_WARNING, LeakAssessment
 from rotator.core.keys.model import (
     ASSUMED_PROPAGATION_SECONDS,
     IssuedKey,
@@ -18,6 +18,7 @@ from rotator.core.keys.model import (
 from rotator.core.keys.owner import UNKNOWN_OWNER, KeyOwner, KeyRole, infer_owners_from_marker
 from rotator.core.ledger.history import HistoryEntryKind
 from rotator.core.model.application_files import ObservedFile
+from rotator.core.spending.key_rule import may_have_stopped_at_limit
 from rotator.engine.context import Context
 from rotator.engine.observation.key_owners import find_owners_for_key
 from rotator.engine.observation.known_files import inspect_as_sources
@@ -52,11 +53,13 @@ class IdentifiedKey:
         candidate: the key as it appears in the input.
         issued: OpenRouter's record of the key, or a disabled placeholder if there is none.
         leak: whether the key works, and who owns it.
+        warning: what to report if nothing is done to the key, or "".
     """
 
     candidate: KeyCandidate
     issued: IssuedKey
     leak: LeakAssessment
+    warning: str = ""
 
 
 class KeyIdentifier:
@@ -167,8 +170,13 @@ class KeyIdentifier:
         )
         if scope.targets and leak.is_listed and candidate.hash not in owners.known:
             leak = _with_unconfigured_target(context, leak, candidate.hash)
-        if leak.has_configuration and owner == UNKNOWN_OWNER and not leak.targets_at_risk:
-            leak = replace(leak, may_be_enabled_elsewhere=may_be_enabled_elsewhere(context, issued))
+        is_unmanaged = (
+            leak.has_configuration and owner == UNKNOWN_OWNER and not leak.targets_at_risk
+        )
+        if is_unmanaged and may_be_enabled_elsewhere(context, issued):
+            if not may_have_stopped_at_limit(issued):
+                return IdentifiedKey(candidate, issued, leak, DISABLED_ONLY_WARNING)
+            leak = replace(leak, may_be_enabled_elsewhere=True)
         return IdentifiedKey(candidate, issued, leak)
 
     @cached_property

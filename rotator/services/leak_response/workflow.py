@@ -246,10 +246,10 @@ class _LeakWorkflow:
 
     def _confirm_and_stop(self, key: IdentifiedKey, *, incidental: bool) -> StopResult:
         """Stop an identified key if the operator confirms. `incidental` is as for `_handle`."""
-        warning = ""
-        is_mere_hash = incidental or (self._candidates.is_log and key.candidate.secret is None)
-        if is_mere_hash and key.leak.may_be_enabled_elsewhere:
-            # Logs have the hashes of healthy keys, and a deletion cannot be undone.
+        warning = key.warning
+        is_mere_mention = incidental or (self._candidates.is_log and key.candidate.secret is None)
+        if is_mere_mention and key.leak.may_be_enabled_elsewhere:
+            # Logs have the hashes and labels of healthy keys, and a deletion cannot be undone.
             key = replace(key, leak=replace(key.leak, may_be_enabled_elsewhere=False))
             warning = format_other_rule_warning(key.issued.hash)
         if incidental and not key.leak.works and not may_be_enabled(self._scope, key):

@@ -10,6 +10,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.notify import Notifier
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.unmanaged import make_key
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
@@ -167,12 +168,13 @@ def test_the_alert_names_the_remedies_and_the_enabling_is_notified(stand, monkey
     assert f'1 unmanaged key was enabled again: {key[:12]} "prototype"' in enabled
 
 
-def disabled_elsewhere(stand, **settings):
+def disabled_elsewhere(stand, spent=50, **settings):
     """Return the value and the hash of a key that a rule with another store may have disabled."""
     stand.call("run", "--once")
     bearer = f"Bearer {stand.sandbox.management_key}"
     value = stand.sandbox.account.create_key(bearer, {"name": "intern", **settings})["key"]
     key = hashlib.sha256(value.encode()).hexdigest()
+    stand.sandbox.account.spend(key, spent)
     stand.sandbox.account.set_disabled(key, disabled=True)
     stand.times.shift += timedelta(hours=1)
     return value, key
@@ -186,8 +188,20 @@ def disabled_elsewhere(stand, **settings):
         ("{value}", "", 3, False),
         ("request by {key} failed", "--yes", 0, False),
         ("{other} {key}", "--yes --include-hashes", 0, False),
+        ("{label}\n", "--yes", 0, True),
+        ("request by {label} failed", "--yes", 0, False),
+        ("{other} {label}", "--yes", 0, False),
     ],
-    ids=["key", "hash", "not confirmed", "log", "hash beside a key"],
+    ids=[
+        "key",
+        "hash",
+        "not confirmed",
+        "log",
+        "hash beside a key",
+        "label",
+        "label in a log",
+        "label beside a key",
+    ],
 )
 @pytest.mark.usefixtures("instant_sleep")
 def test_leaked_deletes_a_reported_key_that_another_store_s_rule_may_enable(
@@ -195,7 +209,7 @@ def test_leaked_deletes_a_reported_key_that_another_store_s_rule_may_enable(
 ):
     value, key = disabled_elsewhere(stand, limit=50, limit_reset="monthly")
     other = stand.make_key()
-    text = text.format(value=value, key=key, other=other)
+    text = text.format(value=value, key=key, other=other, label=f"{value[:12]}...{value[-3:]}")
     monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", text.encode)
     result = stand.call("leaked", *words.split())
     assert (result.exit_code, stand.issued()[key]["deleted"]) == (code, is_deleted), result.output
@@ -222,7 +236,6 @@ def test_leaked_deletes_no_other_key(stand, monkeypatch, case):
     if case != "no limit":
         stand.sandbox.account.set_disabled(key, disabled=False)
     if case == "recorded":
-        stand.sandbox.account.spend(key, 50)
         limit(stand, "--over-limit", "disable")
     if case == "in doubt":
         stand.sandbox.account.set_disabled(key, disabled=True)
@@ -234,6 +247,34 @@ def test_leaked_deletes_no_other_key(stand, monkeypatch, case):
     monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", value.encode)
     assert stand.call("leaked", "--yes").exit_code == 0
     assert (stand.issued()[key]["disabled"], stand.issued()[key]["deleted"]) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("yesterday", "today", "is_deleted"),
+    [(0, 0, False), (49, 0, False), (50, 3, False), (50, 0, True)],
+)
+def test_leaked_suspects_a_rule_only_if_the_spending_fits(
+    stand, monkeypatch, yesterday, today, is_deleted
+):
+    value, key = disabled_elsewhere(stand, yesterday, limit=50, limit_reset="daily")
+    stand.times.shift += timedelta(days=1)
+    stand.sandbox.account.spend(key, today)
+    monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", value.encode)
+    assert stand.call("leaked").exit_code == (3 if is_deleted else 0)
+    result = stand.call("leaked", "--yes")
+    assert (result.exit_code, stand.issued()[key]["deleted"]) == (0, is_deleted)
+    assert ("is only disabled" in result.stderr) is not is_deleted
+
+
+@pytest.mark.usefixtures("instant_sleep")
+def test_leaked_deletes_no_key_that_an_unreadable_target_may_have(stand, monkeypatch):
+    value, key = disabled_elsewhere(stand, limit=50)
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*billing-api", status=403, count=None)
+    )
+    monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", value.encode)
+    result = stand.call("leaked", "--yes")
+    assert not stand.issued()[key]["deleted"], result.output
 
 
 @pytest.mark.parametrize("amount", [50, None])
