@@ -498,7 +498,7 @@ def _parse_key_limit(value: str) -> Amount:
     "exceptions",
     multiple=True,
     metavar="NAME|HASH",
-    help="Leave keys out of the rule, and remove their default limit. A name covers every present and future key of that name, and a hash covers one key. Can be repeated.",
+    help="Leave keys out of the rule, and remove their default limit. A name covers its present keys, even after a rename, and future keys of that name. A hash covers one key. Can be repeated.",
 )
 @click.option(
     "--remove-exception",

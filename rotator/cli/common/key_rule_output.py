@@ -42,13 +42,7 @@ def print_rule_preview(preview: RulePreview, writes_per_minute: int) -> None:
             "An unmanaged key that reaches its limit is disabled until the limit resets or is "
             "raised. That also stops its BYOK and free requests."
         )
-    for name in sorted(rule.exception_names - preview.previous.exception_names):
-        echo(
-            f"Every key named {quote_untrusted(name)} is left out, including future keys of that "
-            "name. A key that is renamed loses this exception."
-        )
-    for key_hash in sorted(rule.exceptions - preview.previous.exceptions):
-        echo(f"Only the key {short_hash(key_hash)} is left out, and not a key that replaces it.")
+    _print_exceptions(preview)
     echo()
     print_steps(preview.steps, is_done=False, show_all=False)
     changed = {step.key.hash: step.changed_key for step in preview.steps if not step.key.disabled}
@@ -70,6 +64,29 @@ def print_rule_preview(preview: RulePreview, writes_per_minute: int) -> None:
             "keys that you have not imported. To leave a key out, add --except NAME."
         )
     echo()
+
+
+def _print_exceptions(preview: RulePreview) -> None:
+    """Explain each new exception. If any is removed, list those that remain."""
+    rule = preview.rule
+    previous = preview.previous
+    for name in sorted(rule.exception_names - previous.exception_names):
+        echo(
+            f"Every key named {quote_untrusted(name)} is left out, including future keys of that "
+            "name. The present keys stay left out if they are renamed."
+        )
+    named = {key.hash for key in preview.keys.values() if key.name in rule.exception_names}
+    for key_hash in sorted(rule.exceptions - previous.exceptions - named):
+        echo(f"Only the key {short_hash(key_hash)} is left out, and not a key that replaces it.")
+    if previous.exceptions - rule.exceptions or previous.exception_names - rule.exception_names:
+        names = [
+            f"every key named {quote_untrusted(name)}" for name in sorted(rule.exception_names)
+        ]
+        keys = [
+            label_key(preview.keys[key_hash]) if key_hash in preview.keys else short_hash(key_hash)
+            for key_hash in sorted(rule.exceptions - named)
+        ]
+        echo(f"Remaining exceptions: {', '.join(names + keys) or 'none'}.")
 
 
 def _print_cutoffs(steps: Iterable[RuleStep]) -> None:

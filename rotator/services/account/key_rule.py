@@ -68,12 +68,13 @@ class RuleRequest:
 
 @dataclass(frozen=True, slots=True)
 class RulePreview:
-    """What a rule will do. `skipped` has the other keys, by the reason."""
+    """What a rule will do. `skipped` has the other keys, by the reason, and `keys` has all."""
 
     previous: KeyRule
     rule: KeyRule
     steps: list[RuleStep]
     skipped: dict[str, list[IssuedKey]]
+    keys: Mapping[str, IssuedKey]
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +107,8 @@ def change_rule(
         for reference in request.removed_exceptions:
             edited = _remove_exception(edited, reference, keys.values())
         for reference in request.exceptions:
-            edited = _add_exception(edited, *_resolve_exception(runtime, reference, keys, caller))
+            for setting, value in _resolve_exception(runtime, reference, keys, previous, caller):
+                edited = _add_exception(edited, setting, value)
         if edited != text:
             ensure_replaceable(config.source)
         config = parse(edited.encode(), config.source)
@@ -164,13 +166,24 @@ def _edit_rule(text: str, request: RuleRequest) -> str:
 
 
 def _resolve_exception(
-    runtime: Runtime, reference: str, keys: Mapping[str, IssuedKey], caller: Caller
-) -> tuple[str, str]:
-    """Return the setting and its new element. As in `select_entry`, a hash takes precedence."""
+    runtime: Runtime,
+    reference: str,
+    keys: Mapping[str, IssuedKey],
+    previous: KeyRule,
+    caller: Caller,
+) -> list[tuple[str, str]]:
+    """Return each setting with its new element. As in `select_entry`, a hash takes precedence.
+
+    An exception of the previous rule needs no key, so that a command can be repeated or undone.
+    """
+    if reference in previous.exceptions:
+        return [(_HASHES, reference)]
     is_hash = sum(key_hash.startswith(reference.lower()) for key_hash in keys) == 1
-    if not is_hash and any(key.name == reference for key in keys.values()):
-        return _NAMES, reference
-    return _HASHES, select_entry(runtime.issuer, reference, caller, accepts_name=True).key.hash
+    named = sorted(key.hash for key in keys.values() if key.name == reference)
+    if not is_hash and (named or reference in previous.exception_names):
+        # The hashes keep the present keys excepted if they are renamed.
+        return [(_NAMES, reference), *((_HASHES, key_hash) for key_hash in named)]
+    return [(_HASHES, select_entry(runtime.issuer, reference, caller, accepts_name=True).key.hash)]
 
 
 def _add_exception(text: str, setting: str, value: str) -> str:
@@ -219,7 +232,7 @@ def _preview(
     target_keys = find_target_keys(context)
     records = read_records(context, keys)
     now = context.clock.now()
-    preview = RulePreview(previous, rule, [], {})
+    preview = RulePreview(previous, rule, [], {}, keys)
     for key in sorted(keys.values(), key=lambda key: (-(key.credits.monthly or 0.0), key.name)):
         record = records.get(key.hash, NO_RECORD)
         owner = classify_key(

@@ -19,6 +19,7 @@ from rotator.services.common.selection import validate_target_names
 from rotator.services.health_check.embedded_store import EmbeddedChecks
 from rotator.services.health_check.inheritance import check_inheritance
 from rotator.services.health_check.key_ages import check_key_ages
+from rotator.services.health_check.key_rule import check_exceptions
 from rotator.services.health_check.local import check_local_setup
 from rotator.services.health_check.openrouter import (
     check_credit,
@@ -178,6 +179,7 @@ def _check_targets(
         if report.listing is not None:
             yield from store.check_peer_ledgers(report.listing)
             yield from check_drain_evidence(runtime.config, report.listing)
+            yield from check_exceptions(runtime.context(), runtime.config.key_rule, report.listing)
         if problem := report.missing_group_warning:
             yield CheckResult("customers", True, problem.cause, problem.advice, warning=True)
         primary_groups = [group.name for group in runtime.config.groups if group.is_primary]

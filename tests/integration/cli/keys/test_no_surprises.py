@@ -131,6 +131,28 @@ def test_an_exception_by_name_follows_the_name_and_a_hash_covers_one_key(stand):
     assert stand.path.read_text().endswith('over_limit = "disable"\n')
 
 
+def test_an_exception_by_name_survives_a_rename(stand):
+    stand.write(())
+    key = make_key(stand, "batch")
+    assert "Only the key" not in limit(stand, *DISABLING, "--except", "batch")
+    bearer = f"Bearer {stand.sandbox.management_key}"
+    stand.sandbox.account.update_key(bearer, key, {"name": "batch-old"})
+    limit(stand, *DISABLING, "--except", "batch")
+    output = limit(stand, "--remove-exception", "batch")
+    assert f'Remaining exceptions: {key[:12]} "batch-old".' in output
+    assert limits(stand)[key] == (None, None)
+    assert "Remaining exceptions: none." in limit(stand, "--remove-exception", "batch-old")
+    assert limits(stand)[key] == (50, "daily")
+
+
+def test_check_has_a_note_about_the_exceptions_that_match_no_key(stand):
+    hashes = [make_key(stand, "Prod API"), "a" * 64]
+    rule = f'limit = 5\nexceptions = {hashes}\nexception_names = ["prod api", "Prod API"]'
+    stand.write((), more=f"[unmanaged_keys]\n{rule}\n")
+    note = 'note  unmanaged keys: these exceptions match no key: "prod api", aaaaaaaaaaaa\n'
+    assert note in stand.call("check").stdout
+
+
 def test_the_exception_of_a_deleted_key_can_be_taken_back(stand):
     keys = [make_key(stand, name) for name in ("gone", "stays")]
     limit(stand, *DISABLING, "--except", keys[0], "--except", keys[1])
