@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import date, timedelta
 from math import inf
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import click
 
@@ -54,6 +54,7 @@ from rotator.cli.output import (
     warn,
 )
 from rotator.cli.unknown_commands import AdvisingGroup
+from rotator.config import Config
 from rotator.core.formatting import (
     format_age,
     format_exact_money,
@@ -474,6 +475,10 @@ def _parse_key_limit(value: str) -> Amount:
     return amount
 
 
+def _parse_limit_or_default(value: str) -> Amount | Literal["default"]:
+    return "default" if value.strip().lower() == "default" else _parse_key_limit(value)
+
+
 # Without `ignore_unknown_options`, click would call a negative amount an unknown option.
 @keys.command(
     "limit",
@@ -481,7 +486,7 @@ def _parse_key_limit(value: str) -> Amount:
     context_settings={"ignore_unknown_options": True},
 )
 @click.argument("key", metavar="[NAME|HASH]", required=False)
-@click.argument("amount", type=_parse_key_limit, required=False)
+@click.argument("amount", type=_parse_limit_or_default, required=False)
 @click.option(
     "--default",
     type=_parse_key_limit,
@@ -514,7 +519,7 @@ def set_limit(
     session: CliSession,
     *,
     key: str | None,
-    amount: Amount | None,
+    amount: Amount | Literal["default"] | None,
     default: Amount | None,
     over_limit: str | None,
     exceptions: tuple[str, ...],
@@ -525,9 +530,9 @@ def set_limit(
     """Set the spending limit of a key that no target uses. OpenRouter enforces the limit.
 
     Pass a unique name or the start of a hash from `rotator keys`. If a value such as `db` is both,
-    the hash takes precedence. AMOUNT is in US dollars,
-    such as 50 or 50/month, and `none` removes the limit. What the key has already spent in the
-    period counts. The command needs a configuration, because it records the change in the audit
+    the hash takes precedence. AMOUNT is in US dollars, such as 50 or 50/month. `none` removes the
+    limit, and `default` makes the key follow the default limit. What the key has already spent in
+    the period counts. The command needs a configuration, because it records the change in the audit
     trail.
 
     Without a key, the options change the rule for all unmanaged keys. The command previews the
@@ -541,7 +546,7 @@ def set_limit(
       rotator keys limit 3f9a21c07b44 none
       rotator keys limit --default 50/month --over-limit disable
     """
-    if (given := default or amount) is not None and given.doubt:
+    if isinstance(given := default or amount, Amount) and given.doubt:
         warn(given.doubt)
     if default is not None or over_limit is not None or exceptions or removed_exceptions:
         if key is not None:
@@ -559,8 +564,24 @@ def set_limit(
         raise click.UsageError(
             "pass a key and an amount, as in `rotator keys limit NAME 50/month`, or --default AMOUNT"
         )
-    amount = amount.with_reset(reset)
-    request = KeyLimitRequest(key, None if amount.dollars == inf else amount.dollars, amount.reset)
+    if isinstance(amount, Amount):
+        amount = amount.with_reset(reset)
+        request = KeyLimitRequest(
+            key, None if amount.dollars == inf else amount.dollars, amount.reset
+        )
+        _change_limit(session.load_config(), request, is_in_doubt=bool(amount.doubt), yes=yes)
+    elif reset is not None:
+        raise click.UsageError("--reset needs an amount, but `default` has the rule's period")
+    else:
+        config = session.load_config()
+        request = KeyLimitRequest.for_default(key, config.key_rule)
+        _change_limit(config, request, is_in_doubt=False, yes=yes)
+
+
+def _change_limit(
+    config: Config, request: KeyLimitRequest, *, is_in_doubt: bool, yes: bool
+) -> None:
+    """Change one key's limit, and print the result. On a terminal, ask first."""
 
     def confirm(entry: KeyListEntry) -> bool:
         limit = request.resolve_limit(entry.key)
@@ -572,10 +593,11 @@ def set_limit(
         # A script has no terminal, and needs no --yes: the output names the previous limit.
         return not os.isatty(0) or is_confirmed(" ".join(sentences), yes=yes)
 
-    config = session.load_config()
     before = change_key_limit(config, request, terminal_caller(), confirm)
     limit = request.resolve_limit(before)
     echo(f"{_format_key(before)}: changed the limit {_format_limit_change(before, limit)}")
+    if request.is_default:
+        echo("The key now follows the default limit.")
     for effect in _describe_limit_effects(before, limit):
         warn(effect)
     has_room = limit.amount is None or (count_against_limit(limit, before) or 0.0) < limit.amount
@@ -585,7 +607,7 @@ def set_limit(
             "The key is still disabled. If its limit was the only reason, the next run enables it. "
             "To do that now, run `rotator run --once`."
         )
-    if amount.doubt:
+    if is_in_doubt:
         previous = format_amount(before.limit, before.limit_reset)
         print_undo("rotator", "keys", "limit", short_hash(before.hash), previous)
 

@@ -147,7 +147,7 @@ def _print_unmanaged_keys(config: Config, report: StatusReport, *, show_all: boo
         default = "with no default limit"
         if (rule := config.key_rule) is not None and rule.limit is not None:
             limit = format_limit(rule.limit, rule.reset)
-            default = f"{sum(map(rule.has_capped, keys))} with the default limit of {limit}"
+            default = f"{report.unmanaged.count_at_default(rule)} with the default limit of {limit}"
         echo(f"rotator monitors {pluralize(len(keys), 'unmanaged key')}, {default}.")
     texts = [problem.text for problem in report.problems if problem.key is not None]
     print_key_problems(texts, show_all=show_all)

@@ -148,6 +148,13 @@ class RuleReport:
     pending: int = 0
     error: str = ""
 
+    def count_at_default(self, rule: KeyRule) -> int:
+        """Return how many keys have the default limit from the rule, and so follow a new default."""
+        return sum(
+            any(limit.matches_key(key) for limit in self.records.get(key.hash, NO_RECORD).limits)
+            for key in filter(rule.has_capped, self.keys.values())
+        )
+
 
 def plan_step(
     rule: KeyRule | None,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -152,11 +153,23 @@ class KeyLimitRequest:
     Attributes:
         amount: the limit in US dollars, or None to remove the limit.
         reset: the limit's period, or None to keep the key's current period.
+        is_default: whether the limit is the rule's default, which the key then follows.
     """
 
     reference: str
     amount: float | None
     reset: LimitReset | Literal["never"] | None
+    is_default: bool = False
+
+    @classmethod
+    def for_default(cls, reference: str, rule: KeyRule | None) -> KeyLimitRequest:
+        """Return the request for the rule's default limit, or raise `InvalidRequestError`."""
+        if rule is None or rule.limit is None:
+            raise InvalidRequestError(
+                "there is no default limit: give the key an amount, such as 50/month, or first "
+                "set a default with --default"
+            )
+        return cls(reference, rule.limit, rule.reset or "never", is_default=True)
 
     def resolve_limit(self, key: IssuedKey) -> KeyLimit:
         """Return the limit that the key is to get. Whether BYOK counts stays as it is."""
@@ -275,14 +288,11 @@ def change_key_limit(
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
         entry = select_entry(runtime.issuer, request.reference, caller, accepts_name=True)
         rule = config.key_rule or KeyRule()
-        if request.amount is None and rule.limit is not None and rule.covers(entry.key):
+        if conflict := _describe_rule_conflict(rule, request, entry.key):
             _ensure_unused(
                 find_owners(*runtime.load_targets(runtime.context())), entry.key, Mode.KEYS_LIMIT
             )
-            raise InvalidRequestError(
-                "the next run would give the key the default limit: first run "
-                f"`rotator keys limit --except {short_hash(entry.key.hash)}`"
-            )
+            raise InvalidRequestError(conflict)
         if caller.has_terminal:  # do not ask about a change that would then be refused
             _check_change(runtime, entry.key, Mode.KEYS_LIMIT, caller)
         if not confirm(entry):
@@ -290,14 +300,36 @@ def change_key_limit(
         context = _begin_change(runtime, entry.key, Mode.KEYS_LIMIT, caller)
         limit = request.resolve_limit(entry.key)
         set_unmanaged_key_limit(context, entry.key, limit, by=current_operator())
-        if rule != KeyRule():  # The limit is the operator's, even if it equals the default.
-            record = update_record(context, entry.key.hash, lambda old, _: replace(old, limits=()))
+        if rule != KeyRule():
+            # An amount is the operator's own limit, even if it equals the default.
+            limits = (limit,) if request.is_default else ()
+            record = update_record(
+                context, entry.key.hash, lambda old, _: replace(old, limits=limits)
+            )
             key = replace(
                 entry.key, limit=limit.amount, limit_reset=limit.reset, limit_remaining=None
             )
             if why := explain_disabled(key, record, context.clock.now()):
                 caller.warn(f"the key {why}")
     return entry.key
+
+
+def _describe_rule_conflict(rule: KeyRule, request: KeyLimitRequest, key: IssuedKey) -> str:
+    """Return why the rule would not maintain the requested limit, with the next step, or ""."""
+    if request.amount is None and rule.limit is not None and rule.covers(key):
+        return (
+            "the next run would give the key the default limit: first run "
+            f"`rotator keys limit --except {short_hash(key.hash)}`"
+        )
+    if not request.is_default or rule.covers(key):
+        return ""
+    if parse_marker(key.name) is not None:
+        return "the default limit covers no key that rotator has created: give the key an amount"
+    reference = key.name if key.name in rule.exception_names else short_hash(key.hash)
+    return (
+        f"{label_key(key)} is excepted from the default limit: first run "
+        f"`rotator keys limit --remove-exception {shlex.quote(reference)}`"
+    )
 
 
 def _begin_change(runtime: Runtime, key: IssuedKey, mode: Mode, caller: Caller) -> Context:

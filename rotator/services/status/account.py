@@ -33,7 +33,12 @@ def add_unmanaged_keys(
         listed += list_other_workspaces(context, {key.workspace_id for key in listed})
         keys = {key.hash: key for key in listed if is_unmanaged(context, key)}
         records = read_records(
-            context, (key.hash for key in keys.values() if preview or key.disabled)
+            context,
+            (
+                key.hash
+                for key in keys.values()
+                if preview or key.disabled or (rule and rule.has_capped(key))
+            ),
         )
         steps = [
             step

@@ -45,3 +45,30 @@ def test_status_says_that_limits_need_a_schedule(stand: Stand) -> None:
     lines = stand.call("status").stdout.splitlines()
     (advice,) = (line for line in lines if "service install" in line)
     assert "spending" in advice
+
+
+def test_a_key_returns_to_the_default_and_follows_it(stand: Stand) -> None:
+    stand.write(())
+    key = make_key(stand, "alice", limit=80)
+    stand.sandbox.account.spend(key, 60)
+    set_limit(stand, "--default", "50/month")
+    set_limit(stand, "alice", "50/month")
+    assert "0 with the default limit" in stand.call("status").stdout
+    assert "this limit rejects its requests until 1 January" in set_limit(stand, "alice", "default")
+    assert "1 with the default limit" in stand.call("status").stdout
+    set_limit(stand, "--default", "30/week")
+    assert (stand.issued()[key]["limit"], stand.issued()[key]["limit_reset"]) == (30, "weekly")
+
+
+def test_default_is_refused_without_a_default_with_a_period_or_for_an_excepted_key(stand) -> None:
+    def refuse(*words):
+        result = stand.call("keys", "limit", key, "default", *words)
+        assert (result.exit_code, stand.issued()[key]["limit"]) == (2, 80)
+        return result.stderr
+
+    stand.write(())
+    key = make_key(stand, "my batch", limit=80)
+    assert "there is no default limit" in refuse()
+    set_limit(stand, "--default", "50/month", "--except", "my batch")
+    assert "--reset needs an amount" in refuse("--reset", "daily")
+    assert "--remove-exception 'my batch'`" in refuse()
