@@ -85,6 +85,11 @@ def format_limit(amount: float, reset: str | None) -> str:
     return format_exact_money(amount) + _PERIOD_SUFFIXES.get(reset, f" {reset}")
 
 
+def format_limit_argument(amount: str, reset: str | None) -> str:
+    """Format a limit for a command, such as ``AMOUNT/month`` or ``5/never``."""
+    return amount + ("/never" if reset in (None, NEVER_RESETS) else _PERIOD_SUFFIXES[str(reset)])
+
+
 def format_inherited_limit(amount: float, reset: str | None) -> str:
     """Format what a new key inherits of a limit, which is not all of a lifetime limit."""
     limit = format_limit(amount, reset)

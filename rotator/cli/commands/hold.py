@@ -7,7 +7,12 @@ from datetime import datetime, timedelta
 import click
 
 from rotator.cli.app import CliSession
-from rotator.cli.common.options import parse_future_day, parse_reason_option, timeout_option
+from rotator.cli.common.options import (
+    format_command,
+    parse_future_day,
+    parse_reason_option,
+    timeout_option,
+)
 from rotator.cli.common.outcome_output import print_single_outcome
 from rotator.cli.common.session import (
     complete_target,
@@ -63,5 +68,5 @@ def hold(
         results = hold_target(config, HoldRequest(name, why, until, timeout), caller)
     expiry = f" until {until:%A, %Y-%m-%d %H:%M %Z}" if until is not None else ""
     return print_single_outcome(
-        results, f"{name} is on hold{expiry}: {why} (`rotator release {name}` ends it)"
+        results, f"{name} is on hold{expiry}: {why} (`{format_command('release', name)}` ends it)"
     )

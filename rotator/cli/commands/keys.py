@@ -34,7 +34,12 @@ from rotator.cli.common.key_rule_output import (
     print_steps,
 )
 from rotator.cli.common.network_options import network_options
-from rotator.cli.common.options import csv_option, json_option, parse_duration_option
+from rotator.cli.common.options import (
+    csv_option,
+    format_command,
+    json_option,
+    parse_duration_option,
+)
 from rotator.cli.common.preview import require_confirmation
 from rotator.cli.common.session import InterruptFlag, is_confirmed, pass_session, terminal_caller
 from rotator.cli.common.standalone import (
@@ -456,7 +461,7 @@ def _change_state(session: CliSession, request: KeyStateRequest, *, yes: bool = 
     if not result.changed:
         echo(f"{name} is already {state}")
         return
-    undo = f" (`rotator keys enable {short_hash(result.key.hash)}` enables it again)"
+    undo = f" (`{format_command('keys', 'enable', short_hash(result.key.hash))}` enables it again)"
     echo(f"{name} is {state}{undo if request.disabled else ''}")
     if not request.disabled and is_at_limit(result.key):
         echo("The key has reached its limit, so OpenRouter still rejects its paid requests.")
@@ -609,7 +614,7 @@ def _change_limit(
         )
     if is_in_doubt:
         previous = format_amount(before.limit, before.limit_reset)
-        print_undo("rotator", "keys", "limit", short_hash(before.hash), previous)
+        print_undo(format_command("keys", "limit", short_hash(before.hash), previous))
 
 
 def _change_rule(
@@ -638,7 +643,7 @@ def _change_rule(
     elif result.has_run and config.vault is not None:
         echo("If rotator also runs with a copy of that file, update the copy.")
     if is_in_doubt:
-        print_undo("rotator", "keys", "limit", *_list_rule_options(result.previous))
+        print_undo(format_command("keys", "limit", *_list_rule_options(result.previous)))
 
 
 def _list_rule_options(rule: KeyRule) -> list[str]:

@@ -10,6 +10,7 @@ from click.shell_completion import CompletionItem
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
+from rotator.cli.common.options import format_command
 from rotator.cli.common.preview import Row, describe_key, print_rows, require_confirmation
 from rotator.cli.common.session import InterruptFlag, complete_target, pass_session, terminal_caller
 from rotator.cli.output import echo, warn
@@ -206,7 +207,7 @@ def _list_key_rows(removal: TargetRemoval) -> Iterator[Row]:
 def _list_key_notes(decision: KeyDecision) -> Iterator[str]:
     """Yield what the operator must know about a key that rotator no longer manages."""
     if decision.fate is KeyFate.STAYS_DISABLED:
-        command = f"rotator keys enable {short_hash(decision.hash)}"
+        command = format_command("keys", "enable", short_hash(decision.hash))
         yield f"it stays disabled unless you run `{command}`"
     if decision.is_leaked:
         yield "it was reported as leaked, and still works: disable it with `rotator leaked`"

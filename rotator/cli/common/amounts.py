@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -14,7 +13,7 @@ import click
 
 from rotator.cli.output import echo
 from rotator.core.amounts import parse_typed_dollars
-from rotator.core.formatting import format_exact_money
+from rotator.core.formatting import format_exact_money, format_limit_argument
 from rotator.core.target import LimitReset
 
 C = TypeVar("C", bound=Callable[..., Any])
@@ -109,12 +108,11 @@ def format_amount(dollars: float | None, reset: str | None) -> str:
     """Return the argument that `parse_amount` reads as this limit."""
     if dollars is None or dollars == inf:
         return "none"
-    period = next(word for word, value in _PERIODS.items() if value == (reset or "never"))
-    return f"{dollars:.15g}/{period}"
+    return format_limit_argument(f"{dollars:.15g}", reset)
 
 
-def print_undo(*command: str) -> None:
-    echo(f"To undo this, run: {shlex.join(command)}", wrap=False)
+def print_undo(command: str) -> None:
+    echo(f"To undo this, run: {command}", wrap=False)
 
 
 def reset_option(default: str) -> Callable[[C], C]:

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from rotator.cli.common.options import format_command
 from rotator.cli.output import WARNING_COLOR, echo
 from rotator.core.formatting import (
     format_limit,
+    format_limit_argument,
     format_money,
     format_names,
     pluralize,
@@ -51,7 +53,7 @@ def print_rule_preview(preview: RulePreview, writes_per_minute: int) -> None:
     for key in rejected:
         spent = format_money(key.credits.get_period_amount(key.limit_reset))
         echo(f"  {label_key(key)} has spent {spent}", indent=4)
-    _print_cutoffs(preview.steps)
+    _print_cutoffs(preview)
     for reason, keys in preview.skipped.items():
         names = _list_names(keys, 1 if parse_marker(keys[0].name) else len(keys))
         echo(f"Skips {pluralize(len(keys), 'key')} ({reason}): {names}", indent=2)
@@ -89,11 +91,11 @@ def _print_exceptions(preview: RulePreview) -> None:
         echo(f"Remaining exceptions: {', '.join(names + keys) or 'none'}.")
 
 
-def _print_cutoffs(steps: Iterable[RuleStep]) -> None:
+def _print_cutoffs(preview: RulePreview) -> None:
     """Name each key whose usual spending will reach its new limit."""
     cutoffs = [
         f"{label_key(step.key)} {cutoff}"
-        for step in steps
+        for step in preview.steps
         if step.limit is not None
         if (cutoff := describe_key_cutoff(step.key, step.limit, current_time()))
     ]
@@ -101,7 +103,9 @@ def _print_cutoffs(steps: Iterable[RuleStep]) -> None:
         echo("These keys will soon be rejected:", color=WARNING_COLOR)
         for cutoff in cutoffs:
             echo(f"  {cutoff}", indent=4)
-        echo("To give such a key a higher limit, run `rotator keys limit HASH AMOUNT`.")
+        amount = format_limit_argument("AMOUNT", preview.rule.reset)
+        command = format_command("keys", "limit", "HASH", amount)
+        echo(f"To give such a key a higher limit, run `{command}`.")
 
 
 def print_steps(steps: Iterable[RuleStep], *, is_done: bool, show_all: bool = False) -> None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta, tzinfo
 
 import click
+from click.core import ParameterSource
 
 from rotator.core.scheduling.durations import parse_duration
 from rotator.core.scheduling.timestamps import is_plausible_timestamp
@@ -86,3 +88,12 @@ timeout_option = click.option(
     metavar="DURATION",
     help="How long to keep trying, such as 90s.  [default: twice the setting daemon.claim_timeout]",
 )
+
+
+def format_command(*words: str) -> str:
+    """Return a rotator command for the shell, with the ``--config`` that the operator has typed."""
+    context = click.get_current_context(silent=True)
+    root = context.find_root() if context is not None else None
+    if root is not None and root.get_parameter_source("path") is ParameterSource.COMMANDLINE:
+        words = ("--config", str(root.params["path"]), *words)
+    return shlex.join(("rotator", *words))

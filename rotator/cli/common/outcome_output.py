@@ -7,6 +7,7 @@ from typing import Any
 
 from rotator.cli import exit_codes
 from rotator.cli.common.json_output import outcome_to_json
+from rotator.cli.common.options import format_command
 from rotator.cli.common.target_format import shorten_hook_failure
 from rotator.cli.output import (
     echo,
@@ -131,7 +132,8 @@ def print_next_steps(outcomes: Iterable[Outcome]) -> None:
     ]
     until = min((outcome.until for outcome in changed if outcome.until is not None), default=None)
     day = format_utc_day(until) if until is not None else ""
-    rollback_command = f"`rotator rollback {changed[0].name if len(changed) == 1 else 'NAME'}`"
+    name = changed[0].name if len(changed) == 1 else "NAME"
+    rollback_command = f"`{format_command('rollback', name)}`"
     if served and day:
         old_keys = f"key {short_hash(served[0].old)}" if len(served) == 1 else "keys"
         sentences = [f"The replaced {old_keys} will not be disabled before {day}."]

@@ -35,6 +35,7 @@ from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.spending.exemptions import plan_exemption_end
 from rotator.core.spending.limits import plan_limits
+from rotator.core.spending.thresholds import advise_higher_limit, format_stop_end
 
 
 def plan_deactivation(snapshot: Snapshot) -> Plan | None:
@@ -83,7 +84,9 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
 
 
 def _describe_deactivation_source(snapshot: Snapshot, deactivation: Deactivation) -> str:
-    """Return which end date or operator deactivated the target and how to undo that, or ""."""
+    """Return which limit, end date or operator deactivated the target and how to undo that, or ""."""
+    if deactivation.why is Reason.OVER_LIMIT:
+        return f"Requests are rejected {format_stop_end(snapshot)}. {advise_higher_limit(snapshot)}"
     if deactivation.why is Reason.ENDED and snapshot.target.key.ends is not None:
         return "Its `ends` date has passed. To restore access, set a later date or remove `ends`."
     if not deactivation.by:

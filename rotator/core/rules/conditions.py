@@ -76,6 +76,7 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
         detail = f"It contains several keys: leave only one in {target.secret}, or give each key its own field and target."
     else:
         detail = (
+            "Applications' requests are rejected, unless the value is a working key of another account. "
             f"Write a key of this account to {target.secret}, or replace the value with {command}."
         )
     return Finding(Reason.FOREIGN_VALUE, detail)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import ClassVar
 
-from rotator.core.formatting import format_limit, format_money, short_hash
+from rotator.core.formatting import format_limit, format_limit_argument, format_money, short_hash
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import Ledger, ServedKey
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
@@ -194,5 +194,6 @@ def describe_exemption(snapshot: Snapshot) -> str:
         return f"{summary}: the adopted key keeps its own limit {UNTIL_EXEMPTION_ENDS}."
     advice = f"`rotator rotate {target.name}` to replace the key"
     if not (target.is_customer or served.borrowed or served.elsewhere):
-        advice = f"`rotator add --name {target.name} --limit AMOUNT` with an amount above the spending, or {advice}"
+        amount = format_limit_argument("AMOUNT", budget.limit.reset)
+        advice = f"`rotator add --name {target.name} --limit {amount}` with an amount above the spending, or {advice}"
     return f"{summary}, so that the key in use is not cut off. To enforce it, run {advice}."

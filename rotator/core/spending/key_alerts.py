@@ -8,6 +8,7 @@ from datetime import datetime
 from rotator.core.formatting import (
     format_exact_money,
     format_limit,
+    format_limit_argument,
     format_money,
     format_until_reset,
     short_hash,
@@ -80,7 +81,8 @@ def check_key_limit(
     if crossed == 100:
         until = format_until_reset(get_limit_period_end(key.limit_reset, now))
         summary = f"has reached its limit of {label}, so its paid requests are rejected {until}"
-        advice = f"to raise the limit, run `rotator keys limit {short_hash(key.hash)} AMOUNT`"
+        amount = format_limit_argument("AMOUNT", key.limit_reset)
+        advice = f"to raise the limit, run `rotator keys limit {short_hash(key.hash)} {amount}`"
         return AccountProblem(ProblemKind.KEY_AT_LIMIT, summary, advice, alert, key)
     summary = describe_threshold(share, spent, key.limit, label)
     if is_nearly_spent(spent, key.limit - spent):
@@ -109,11 +111,12 @@ def check_exempt_key(
         until = "until it is replaced"
         # An exempt key's spending never counts against the limit, so its successor starts from zero.
         period = " in this period" if limit.reset else ""
+        amount = format_limit_argument("AMOUNT", limit.reset)
         advice = (
             f"`rotator rotate {target.name}` creates a new key that can spend up to "
             f"{format_exact_money(limit.amount)} more{period} and is then rejected. The old key can "
             "still spend until it is disabled. If the application needs more, run "
-            f"`rotator add --name {target.name} --limit AMOUNT` with an amount above the spending"
+            f"`rotator add --name {target.name} --limit {amount}` with an amount above the spending"
         )
     summary = (
         f"has spent {format_money(spent)} of {format_limit(limit.amount, limit.reset)}. That limit "

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 
-from rotator.core.formatting import format_names, pluralize, short_hash
+from rotator.core.formatting import format_limit_argument, format_names, pluralize, short_hash
 from rotator.core.keys.model import (
     IssuedKey,
     find_invalid_reason,
@@ -35,7 +35,7 @@ _OVERDUE_AFTER = timedelta(minutes=30)
 
 # OpenRouter disables exposed keys too, which rotator cannot tell from its own disabling.
 _REMEDIES = (
-    "to raise the limit, run `rotator keys limit {0} AMOUNT`. To revoke the key, run "
+    "to raise the limit, run `rotator keys limit {0} {1}`. To revoke the key, run "
     "`rotator keys disable {0}`. If it has leaked, delete it in OpenRouter's console"
 )
 
@@ -54,7 +54,8 @@ def check_rule(
             name += " overdue"
             why = "is still disabled, although its limit has reset: run `rotator run --once`"
         elif record.state is KeyState.DISABLED and is_at_limit(key):
-            advice = _REMEDIES.format(short_hash(key.hash))
+            amount = format_limit_argument("AMOUNT", key.limit_reset)
+            advice = _REMEDIES.format(short_hash(key.hash), amount)
         subject = f"{UNMANAGED_SUBJECT_PREFIX}disabled {short_hash(key.hash)}"
         alert = AlertId(subject, name, record.since)
         yield AccountProblem(ProblemKind.KEY_DISABLED, why, advice, alert, key)

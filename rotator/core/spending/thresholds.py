@@ -12,7 +12,12 @@ from dataclasses import dataclass
 from datetime import datetime
 from math import inf
 
-from rotator.core.formatting import format_exact_money, format_money, format_until_reset
+from rotator.core.formatting import (
+    format_exact_money,
+    format_limit_argument,
+    format_money,
+    format_until_reset,
+)
 from rotator.core.keys.model import (
     find_invalid_reason,
     get_limit_period_end,
@@ -30,6 +35,7 @@ from rotator.core.spending.exemptions import (
     is_shared_without_limit,
 )
 from rotator.core.spending.limit_in_force import (
+    can_raise_served_key,
     check_lower_limit,
     get_budget_in_force,
     is_clearly_lower,
@@ -39,6 +45,7 @@ from rotator.core.spending.limits import (
     build_served_key_budget,
     compute_lifetime_spending,
     has_configured_limit,
+    resolve_limit,
 )
 from rotator.core.spending.usage import Allowance
 from rotator.core.target import WARNING_THRESHOLDS_PERCENT, LimitReset, OverLimitAction
@@ -212,7 +219,8 @@ def describe_threshold(share: int, spent: float, limit: float, label: str) -> st
     # No threshold follows 90% until the limit is reached, which a stalled key never does.
     is_last_threshold = share == WARNING_THRESHOLDS_PERCENT[-2]
     if is_last_threshold or (share < 100 and is_nearly_spent(spent, limit - spent)):
-        text += f". {NEARLY_SPENT_EFFECT}, so requests can fail about $1 early"
+        margin = format_exact_money(_NEARLY_SPENT_USD)
+        text += f". {NEARLY_SPENT_EFFECT}, so requests can fail about {margin} early"
     return text
 
 
@@ -253,7 +261,47 @@ def describe_warning(snapshot: Snapshot, warning: LimitWarning, share: int) -> s
     if limit:
         text = describe_threshold(share, warning.spent, limit, format_exact_money(limit))
     lower = check_lower_limit(snapshot)
-    return f"{text}. {lower.detail}" if lower else text
+    advice = lower.detail if lower else ""
+    if warning.share == 100 and (stop := _describe_stop(snapshot)):
+        text += f". {stop}"
+        advice = advice or advise_higher_limit(snapshot)
+    return f"{text}. {advice}" if advice else text
+
+
+def format_stop_end(snapshot: Snapshot) -> str:
+    """Return how long a reached limit stops the served key, such as ``until 1 January``."""
+    amount, reset = _get_reached_limit(snapshot)
+    resets_at = get_limit_period_end(reset, snapshot.earliest_now) if amount != 0 else None
+    return format_until_reset(resets_at)
+
+
+def _describe_stop(snapshot: Snapshot) -> str:
+    """Return how a limit has stopped the served key and until when, or "" if it has not."""
+    until = format_stop_end(snapshot)
+    deactivation = snapshot.ledger.paused
+    if deactivation is not None and deactivation.why is Reason.OVER_LIMIT:
+        return f"Its key is disabled {until}"
+    return f"Its paid requests are rejected {until}" if check_limit_exhausted(snapshot) else ""
+
+
+def advise_higher_limit(snapshot: Snapshot) -> str:
+    """Return a sentence about how to raise the limit that has stopped the served key."""
+    if snapshot.target.is_customer:
+        return "To raise the limit, use `rotator customer set` with --limit or --plan."
+    if not can_raise_served_key(snapshot):
+        return f"`rotator check {snapshot.target.name}` shows how to raise the limit."
+    _, reset = _get_reached_limit(snapshot)
+    amount = format_limit_argument("AMOUNT", reset)
+    return f"To raise the limit, run `rotator add --name {snapshot.target.name} --limit {amount}`."
+
+
+def _get_reached_limit(snapshot: Snapshot) -> tuple[float | None, LimitReset | None]:
+    """Return the limit's amount and period, even if the served key was not looked up."""
+    if warning := get_current_warning(snapshot):
+        return warning.limit, warning.reset
+    key = snapshot.find_served_key() or (snapshot.served.terms if snapshot.served else None)
+    limit = resolve_limit(snapshot.target.key, key)
+    return limit.amount, limit.reset
 
 
 def _covers_warning(warning: LimitWarning, other: LimitWarning) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -288,7 +289,7 @@ def _print_undo_if_in_doubt(amount: Amount | None, plan: AddPlan, rotator: tuple
     for target in plan.targets if amount is not None and amount.doubt else ():
         if target.limit is not None:
             previous = format_amount(*target.limit.previous)
-            print_undo(*rotator, "add", "--name", target.name, "--limit", previous)
+            print_undo(shlex.join((*rotator, "add", "--name", target.name, "--limit", previous)))
 
 
 def _may_be_secret(argument: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -14,6 +13,7 @@ from typing import Any
 import click
 
 from rotator.cli.common.json_output import outcome_to_json
+from rotator.cli.common.options import format_command
 from rotator.cli.common.outcome_output import outcomes_exit_code
 from rotator.cli.common.session import interruptible_caller, is_confirmed
 from rotator.cli.output import echo, print_failure, print_json, print_terminal_hint, warn
@@ -231,11 +231,10 @@ def _explain_resume(outcomes: Iterable[Outcome]) -> None:
     ]
     if not stopped:
         return
-    ids = shlex.join(
-        dict.fromkeys(require_customer_ref(outcome.name).customer_id for outcome in stopped)
-    )
+    ids = dict.fromkeys(require_customer_ref(outcome.name).customer_id for outcome in stopped)
     deleted_at = min((outcome.until for outcome in stopped if outcome.until), default=None)
     deadline = (
         f" After {format_utc_day(deleted_at)}, resuming creates new keys." if deleted_at else ""
     )
-    print_terminal_hint(f"`rotator customer resume {ids}` enables the same keys again.{deadline}")
+    command = format_command("customer", "resume", *ids)
+    print_terminal_hint(f"`{command}` enables the same keys again.{deadline}")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from rotator.adapters.notify import Notifier
+from tests.support.command_line import run_cli
 from tests.support.stand import Stand
 from tests.support.unmanaged import make_key
 
@@ -72,3 +74,39 @@ def test_default_is_refused_without_a_default_with_a_period_or_for_an_excepted_k
     set_limit(stand, "--default", "50/month", "--except", "my batch")
     assert "--reset needs an amount" in refuse("--reset", "daily")
     assert "--remove-exception 'my batch'`" in refuse()
+
+
+def test_an_undo_command_keeps_only_a_typed_configuration(stand: Stand) -> None:
+    key = make_key(stand, "app")
+    file = stand.path.rename(stand.path.with_name("my staging.toml"))
+    typed = run_cli("--config", file, "keys", "disable", key, env=stand.environment)
+    assert f"`rotator --config '{file}' keys enable {key[:12]}`" in typed.stdout
+    environment = {**stand.environment, "ROTATOR_CONFIG": str(file)}
+    assert "run: rotator keys limit" in run_cli("keys", "limit", key, "0", env=environment).stdout
+
+
+@pytest.mark.parametrize(
+    ("action", "effect"), [("disable", "key is disabled"), ("refuse", "requests are rejected")]
+)
+def test_a_stopped_application_s_alert_has_the_effect_the_date_and_the_remedy(
+    stand, monkeypatch, action, effect
+):
+    sent = []
+    monkeypatch.setattr(Notifier, "send", lambda _, __, text, **___: sent.append(text))
+    stand.environment["DESTINATION"] = "json://127.0.0.1:9/"
+    settings = f'key = {{ limit = 20, limit_reset = "monthly", over_limit = "{action}" }}'
+    target = f'[[target]]\nname = "shop"\nsecret = "secret/apps/shop"\n{settings}\n'
+    stand.write((), more=f'{target}[notify]\nto = [{{ env = "DESTINATION" }}]\n')
+    stand.call("run", "--once")
+    (key,) = stand.issued()
+    stand.sandbox.account.spend(key, 20)
+    stand.call("run", "--once")
+    assert f"{effect} until 1 January" in sent[-1]
+    assert "`rotator add --name shop --limit AMOUNT/month`" in sent[-1]
+    assert "until 1 January" in stand.call("status").stdout
+
+
+def test_a_placeholder_in_a_secret_is_reported_as_an_outage(stand: Stand) -> None:
+    stand.put("set-by-operator")
+    stand.call("run", "--once")
+    assert "requests are rejected" in stand.call("status").stdout

@@ -42,6 +42,7 @@ def test_a_preview_names_the_key_whose_usual_spending_will_reach_the_limit(stand
     expected = "usually spends $30 a day, and would reach $50/month around 3 January"
     output = limit(stand, "--default", "50/month")
     assert f'{shop[:12]} "webshop" {expected}' in output
+    assert "keys limit HASH AMOUNT/month`" in output
     assert output.count("usually spends") == 1
     assert expected in limit(stand, "webshop", "50/month")
     assert "usually" not in limit(stand, "webshop", "1000/month")
@@ -110,7 +111,7 @@ def test_a_doubtful_amount_is_explained_first_and_the_last_line_undoes_it(
     assert f"is read as ${amount}." in first
     assert doubt in first
     assert limits(stand)[key] == (amount, "monthly")
-    limit(stand, *shlex.split(last.partition("rotator keys limit ")[2]))
+    limit(stand, *shlex.split(last.partition(f"rotator --config {stand.path} keys limit ")[2]))
     assert (limits(stand), stand.config().key_rule) == original
 
 
@@ -185,7 +186,11 @@ def test_the_alert_names_the_remedies_and_the_enabling_is_notified(stand, monkey
     for days in (0, 1, 1):
         run(stand, days=days)
     disabled, enabled = sent
-    for remedy in (f"keys limit {key[:12]}", f"keys disable {key[:12]}", "has leaked, delete"):
+    for remedy in (
+        f"keys limit {key[:12]} AMOUNT/day`",
+        f"keys disable {key[:12]}",
+        "has leaked, delete",
+    ):
         assert remedy in disabled
     assert f'1 unmanaged key was enabled again: {key[:12]} "prototype"' in enabled
 

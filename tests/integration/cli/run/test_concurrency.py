@@ -21,7 +21,7 @@ SCENARIO: tuple[tuple[tuple[str, ...], int, str], ...] = (
     (
         ("hold", "billing-api", "--why", "lunch"),
         0,
-        "billing-api is on hold: lunch (`rotator release billing-api` ends it)",
+        "billing-api is on hold: lunch (`rotator --config FILE release billing-api` ends it)",
     ),
     (("rotate", "billing-api"), 0, "billing-api: OLD -> NEW (version N)"),
     (("release", "billing-api"), 0, "billing-api is released"),
@@ -36,7 +36,8 @@ SCENARIO: tuple[tuple[tuple[str, ...], int, str], ...] = (
 
 
 def normalize(text: str) -> str:
-    """Replace the hashes and versions that differ between runs, and sort the lines."""
+    """Replace the paths, hashes and versions that differ between runs, and sort the lines."""
+    text = re.sub(r"--config \S+", "--config FILE", text)
     text = re.sub(r"[0-9a-f]{12} -> [0-9a-f]{12}", "OLD -> NEW", text)
     text = re.sub(r"[0-9a-f]{12}", "OLD", text)
     lines = re.sub(r"version \d+", "version N", text).strip().splitlines()

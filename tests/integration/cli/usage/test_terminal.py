@@ -355,10 +355,12 @@ def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> N
     rotated = terminal_output("rotate", "billing-api")
     new = stand.served()[:12]
     assert re.search(f"new key {new}.* restart .*replaced key {old} .*{day}", rotated)
-    assert "rotator rollback" not in rotated, "the restart is the only next step"
+    assert " rollback" not in rotated, "the restart is the only next step"
     assert re.search(f"{old}.*replaced key {new}", terminal_output("rollback", "billing-api"))
     retired = terminal_output("retire", "billing-api")
-    assert re.search(f"again, run `rotator rollback billing-api` before {day}", retired)
+    assert re.search(
+        f"again, run `rotator --config {stand.path} rollback billing-api` before {day}", retired
+    )
     leaked = terminal_output("rotate", "billing-api", "--compromised")
     assert re.search(f"disabled.*{old}.*requests fail", leaked)
     assert terminal_output("customer", "set", "acme", "--limit", "2/day").endswith(
@@ -369,10 +371,15 @@ def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> N
         " acme had limit $9/day before."
     )
     ended = terminal_output("customer", "end", "acme")
-    assert "`rotator customer resume acme` enables the same keys again." in ended
+    assert (
+        f"`rotator --config {stand.path} customer resume acme` enables the same keys again."
+        in ended
+    )
     assert re.search(f"After {day}, resuming creates new keys.", ended)
     assert "the same keys again" not in terminal_output("customer", "resume", "acme")
-    assert "`rotator customer resume acme`" in terminal_output("customer", "suspend", "acme")
+    assert f"`rotator --config {stand.path} customer resume acme`" in terminal_output(
+        "customer", "suspend", "acme"
+    )
 
 
 def test_a_table_that_cannot_fit_is_not_cut_to_nothing(stand: Stand) -> None:

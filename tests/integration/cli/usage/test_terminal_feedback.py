@@ -76,7 +76,9 @@ def test_keys_needs_one_line_for_each_key_at_120_columns(stand) -> None:
 def test_a_rotation_that_needs_no_manual_restart_names_the_rollback(stand) -> None:
     stand.write(more='[[hook]]\non = "published"\ncall = ["/bin/true"]\n')
     stand.call("run", "--once")
-    assert "`rotator rollback billing-api`" in capture_terminal(stand, "rotate", "billing-api")
+    assert f"`rotator --config {stand.path} rollback billing-api`" in capture_terminal(
+        stand, "rotate", "billing-api"
+    )
 
 
 @pytest.mark.slow
