@@ -150,7 +150,7 @@ def _format_csv_cell(cell: object) -> object:
         from decimal import Decimal  # imported lazily, to keep `--help` fast
 
         return f"{Decimal(repr(cell)):f}"
-    return _escape_formulas(cell) if isinstance(cell, str) else cell
+    return _escape_formulas(mask_keys(cell)) if isinstance(cell, str) else cell
 
 
 def _escape_formulas(text: str) -> str:
@@ -192,7 +192,7 @@ def print_table(
             so that each row needs one line.
         styles: the color of a row's first cell, by that cell's text.
     """
-    table = [list(header), *([escape_controls(cell) for cell in row] for row in rows)]
+    table = [list(header), *([mask_keys(escape_controls(cell)) for cell in row] for row in rows)]
     if not is_terminal():
         widths = [max(map(len, column)) for column in zip(*table, strict=True)]
         for row in table:

@@ -10,7 +10,7 @@ from math import inf
 from zoneinfo import ZoneInfo
 
 from rotator.core.target import NEVER_RESETS, KeySettings
-from rotator.redaction import escape_control_characters
+from rotator.redaction import escape_control_characters, mask_keys
 
 _MAX_QUOTED_CHARS = 60
 _PERIOD_SUFFIXES = {
@@ -26,6 +26,7 @@ def quote_untrusted(text: str) -> str:
 
     Backticks become apostrophes, because messages use backticks to mark commands to run.
     """
+    text = mask_keys(text)  # first, because a truncated key is harder to recognize
     short = text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}..."
     return f'"{escape_control_characters(short.replace("`", chr(39)))}"'
 

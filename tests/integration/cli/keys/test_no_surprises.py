@@ -10,6 +10,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.notify import Notifier
+from rotator.core.formatting import quote_untrusted
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.unmanaged import make_key
 
@@ -309,3 +310,13 @@ def test_keys_disable_warns_about_a_key_that_another_store_s_rule_may_enable(sta
     _, key = disabled_elsewhere(stand, limit=amount)
     result = stand.call("keys", "disable", key)
     assert (result.exit_code, "may work again" in result.stderr) == (0, bool(amount))
+
+
+def test_a_key_that_is_pasted_as_a_name_is_masked_but_still_matches(stand):
+    name = "sk-or-v1-" + "0123456789abcdef" * 4
+    key = make_key(stand, name)
+    outputs = [stand.call("keys", *words).output for words in ((), ("--csv",), ("--json",))]
+    for output in (*outputs, limit(stand, name, "5"), quote_untrusted(f"{'x' * 38} {name}")):
+        assert "sk-or-***" in output
+        assert "0123456789" not in output
+    assert limits(stand)[key] == (5, None)
