@@ -24,6 +24,7 @@ from rotator.services.csv_import.restrictions import (
     OTHER_UNIT_RESTRICTION,
     Restriction,
     find_restriction,
+    is_remaining_budget,
     is_title_of_setting,
     resembles_restriction,
 )
@@ -32,6 +33,12 @@ COLUMNS = ("member", *SETTING_NAMES)
 MAPPABLE_COLUMNS = (*COLUMNS, *BOOLEAN_COLUMNS)
 KEY_COLUMN = "key"
 """The name of the column that `--key-column` selects. No title selects it by itself."""
+
+_REMAINING_BUDGET = Restriction(
+    "the budget of new customers who would have no limit",
+    "limit",
+    "they may spend that many US dollars in the period of limit_reset or of the group",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +55,7 @@ class CsvHeader:
         unread_key_columns: those of `ignored_columns` that the operator did not name, and that
             contain OpenRouter keys.
         key_hash_columns: the same for hashes and masked labels of keys.
+        problems_if_unlimited: the errors that apply only if a new customer would have no limit.
     """
 
     names: tuple[str | None, ...]
@@ -56,6 +64,7 @@ class CsvHeader:
     problems: tuple[CsvProblem, ...]
     unread_key_columns: tuple[str, ...]
     key_hash_columns: tuple[str, ...]
+    problems_if_unlimited: tuple[CsvProblem, ...]
 
 
 def setting_for_column(name: str) -> str:
@@ -132,6 +141,12 @@ def read_header(
             "another column"
         )
     problems = tuple(CsvProblem(header.line, error) for error in errors)
+    problems_if_unlimited = tuple(
+        CsvProblem(header.line, _describe_restriction(title, _REMAINING_BUDGET, present))
+        for index, title in enumerate(header.cells)
+        if names[index] is None and normalized_titles[index] not in ignored
+        if is_remaining_budget(title, values.get(index, ()))
+    )
     return CsvHeader(
         tuple(names),
         tuple(skipped),
@@ -139,6 +154,7 @@ def read_header(
         problems,
         tuple(with_keys),
         tuple(with_hashes),
+        problems_if_unlimited,
     )
 
 

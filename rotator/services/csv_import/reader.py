@@ -67,7 +67,8 @@ class CustomerFile:
         ignored_columns: the titles of the columns that are not read.
         problems: the invalid and the ambiguous values.
         ignored_lines: the line numbers of title rows, and of the rows that `--ignore-row` skipped.
-        doubtful_columns, unread_key_columns, key_hash_columns: see `CsvHeader`.
+        doubtful_columns, unread_key_columns, key_hash_columns, problems_if_unlimited: see
+            `CsvHeader`.
     """
 
     rows: Mapping[str, CustomerRow]
@@ -77,6 +78,7 @@ class CustomerFile:
     doubtful_columns: tuple[str, ...] = ()
     unread_key_columns: tuple[str, ...] = ()
     key_hash_columns: tuple[str, ...] = ()
+    problems_if_unlimited: tuple[CsvProblem, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +153,7 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
         header.doubtful_columns,
         header.unread_key_columns,
         header.key_hash_columns,
+        header.problems_if_unlimited,
     )
 
 

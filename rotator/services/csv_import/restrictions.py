@@ -40,6 +40,7 @@ _FURTHER_STOPS = "none|no access|withdrawn|dropped|left|offboarded|lapsed|discon
 _COUNT = re.compile("[2-9]|[1-9][0-9]{1,3}")
 """A number that is neither a flag nor a date, as in a column ``Blocked`` that counts requests."""
 
+_DATE = re.compile(r"\d+([-/.])\d\d?\1\d")
 _TIME_OF_DAY = re.compile(r"(?i)\d\d?(?::\d\d){1,2}(?: ?[ap]m)?")
 
 _LIMIT_WORDS = (
@@ -101,6 +102,13 @@ def find_restriction(title: str, cells: Collection[str]) -> Restriction | None:
     return (
         _find_expiry(words, cells) or _find_access_rule(words, cells) or _find_limit(words, cells)
     )
+
+
+def is_remaining_budget(title: str, cells: Collection[str]) -> bool:
+    """Return whether a column has what is left of a limit, which shows that there was a limit."""
+    qualifiers = f"{_LIMIT_WORDS}|{_AMOUNT_QUALIFIERS}"
+    is_remainder = _is_about(normalize_words(title), "remaining|remainder|left|unspent", qualifiers)
+    return is_remainder and any(_is_amount(cell) and not _DATE.match(cell) for cell in cells)
 
 
 def resembles_restriction(title: str) -> bool:

@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
+from math import inf
 
 from rotator.config import Config
 from rotator.core.customers.group import Group
@@ -167,6 +168,14 @@ def _validate_rows(
         )
     except CustomerValidationError as error:
         raise InvalidCsvError([*errors, *_locate_errors(customer_file, error)]) from None
+    if customer_file.problems_if_unlimited and any(
+        group.resolve_key_settings(predicted.roster.customers[customer]).limit in (None, inf)
+        for customer, row in customer_file.rows.items()
+        if customer in predicted.roster.customers and customer not in roster.customers
+        # An existing key passes on its own limit, and an explicit "unlimited" is deliberate.
+        if not row.key and predicted.roster.customers[customer].limit is None
+    ):
+        errors += customer_file.problems_if_unlimited
     if errors:
         raise InvalidCsvError(errors)
     return predicted

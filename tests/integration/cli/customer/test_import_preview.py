@@ -58,3 +58,15 @@ def test_common_exports_are_read(stand, text, options):
 )
 def test_no_error_quotes_a_key_without_its_prefix(stand, column, cell):
     assert DIGITS[:12] not in preview(stand, f"member,{column}\nacme,{cell}", code=2)
+
+
+@pytest.mark.parametrize("title", ["remaining", "limit_remaining", "Credits left"])
+def test_a_remaining_budget_stops_the_import_only_if_a_new_customer_gets_no_limit(stand, title):
+    text = f"member,{title}\nmira,3.00"
+    preview(stand, text)
+    stand.write([], more=GROUP.partition("key = {")[0])
+    assert "would have no limit" in preview(stand, text, code=2)
+    preview(stand, text, "--map-column", f"{title}=limit")
+    preview(stand, "member,days remaining,left\nmira,3,2026-01-31")
+    run(stand, "customer", "import", "-", "--ignore-column", title, stdin=text)
+    preview(stand, text)
