@@ -171,6 +171,13 @@ def test_each_kind_of_problem_is_shown_in_its_views(stand, sent, kind, process):
     assert shown == views.keys() & expected.split(), str(views)
 
 
+def test_the_daemon_notifies_about_a_key_that_the_rule_has_disabled(stand, sent):
+    """The control of the next test, which would also pass if no daemon sent the alert."""
+    test_each_kind_of_problem_is_shown_in_its_views(
+        stand, sent, ProblemKind.KEY_DISABLED, view_daemon
+    )
+
+
 def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(stand, sent, monkeypatch):
     collect = notifications.collect_alerts
 

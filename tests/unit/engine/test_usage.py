@@ -21,7 +21,7 @@ from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.observe import build_ledger_only_snapshot
 from rotator.engine.storage.chunking import read_chunked_document
 from rotator.engine.storage.usage_reports import read_period_usage
-from rotator.engine.usage import save_usage
+from rotator.engine.usage import save_usage, update_usage
 from tests.support.fakes.faults import Kind, nth
 from tests.support.tiers import FULL
 from tests.unit.core.builders import (
@@ -382,3 +382,23 @@ def test_each_customers_limit_is_in_exactly_one_part_of_a_split_report() -> None
     assert len(names) == len(set(names)) == 10_001
     whole = read_chunked_document(harness.context.ledgers, "spend/so-far").document or {}
     assert len(whole["allowances"]) == len(whole["targets"]) == 10_001
+
+
+def test_a_replica_with_only_the_daily_report_counts_a_deleted_key_once() -> None:
+    harness = EngineHarness()
+    old, new = h("old"), h("new")
+    keys = {key: issued(key, credits=SpendCounters(5.0, 5.0, 5.0, 5.0)) for key in (old, new)}
+    now = harness.clock.now()
+    record_usage(
+        harness.context, {"app": ledger(served=served(new), retiring=(quarantined(old),))}, keys
+    )
+    replica = harness.start_process().context
+    replica.fleet.usage.store(replace(harness.context.fleet.usage.latest, keys={}))
+    deleted = keys.pop(old)
+    after = ledger(
+        served=served(new), deleted_spending=SpendingReading(now, deleted.credits, deleted.byok)
+    )
+    observed = snapshot(after, target=target(name="app"), now=now, vault_now=now)
+    update_usage(replica, [observed], AccountListing.from_keys(now, keys, frozenset(), "0" * 16))
+    record_usage(replica, {"app": after}, keys)
+    assert replica.fleet.usage.latest.get_target_spending("app").credits.total == 10

@@ -78,7 +78,6 @@ def test_a_failed_step_is_shown_with_its_cause_time_impact_and_next_retry(name: 
     assert status.state in (TargetState.FAILING, TargetState.CHANGING)
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("number", range(1, 26))
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.ERROR, Kind.UNSETTLED])
 def test_wherever_a_rotation_stops_status_says_so(kind: Kind, number: int) -> None:
