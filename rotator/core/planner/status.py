@@ -44,7 +44,7 @@ from rotator.core.rules.switching import has_new_key_spent
 from rotator.core.rules.unused_key import check_unused_key
 from rotator.core.spending.byok import check_byok_over_limit
 from rotator.core.spending.exemptions import describe_exemption
-from rotator.core.spending.limit_in_force import check_lower_limit
+from rotator.core.spending.limit_in_force import check_higher_limit, check_lower_limit
 from rotator.core.spending.limits import build_configured_budget, build_served_key_budget
 from rotator.core.spending.thresholds import check_limit_exhausted, check_nearly_spent
 from rotator.core.target import AccessState, Target
@@ -353,9 +353,8 @@ def _collect_observed_findings(
     ):
         yield Finding(deactivation.why)
     limit_finding = check_limit_exhausted(snapshot) or check_nearly_spent(snapshot)
-    yield from filter(
-        None, (limit_finding, check_lower_limit(snapshot), check_byok_over_limit(snapshot))
-    )
+    other_limit = check_lower_limit(snapshot) or check_higher_limit(snapshot)
+    yield from filter(None, (limit_finding, other_limit, check_byok_over_limit(snapshot)))
     yield from check_overdue(snapshot)
     for key_status in retiring:
         yield from check_retiring_key(snapshot, key_status.key, key_status.progress.why)

@@ -1,14 +1,22 @@
-"""The limit that is in force: the configured one, unless the served key stops earlier.
+"""The limit that is in force: the configured one, unless the served key stops earlier or later.
 
 A run never raises a key's limit if some spending is unknown, or if another target serves the key.
-Only warnings and reports use the lower limit. Enforcement stays with `limits`.
+Only warnings and reports use the lower limit. Nor does a run lower a key's limit by what an
+incomplete history has recorded. `add --limit` does both. Other enforcement stays with `limits`.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
+from math import inf
 
-from rotator.core.formatting import format_configured_limit, format_limit, short_hash
+from rotator.core.formatting import (
+    format_configured_limit,
+    format_limit,
+    format_limit_argument,
+    format_money,
+    short_hash,
+)
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
@@ -16,6 +24,7 @@ from rotator.core.spending.limits import (
     Budget,
     build_served_key_budget,
     get_effective_budget,
+    get_enforced_budget,
     has_configured_limit,
 )
 
@@ -46,8 +55,8 @@ def get_budget_in_force(snapshot: Snapshot) -> Budget | None:
     )
 
 
-def can_raise_served_key(snapshot: Snapshot) -> bool:
-    """Return whether `add --limit` may raise the served key's limit."""
+def can_set_served_limit(snapshot: Snapshot) -> bool:
+    """Return whether `add --limit` may change the served key's limit."""
     served = snapshot.served
     if served is None or snapshot.target.is_customer or snapshot.served_by_peers.get(served.hash):
         return False
@@ -64,15 +73,40 @@ def check_lower_limit(snapshot: Snapshot) -> Finding | None:
     if not is_clearly_lower(in_force.limit_amount, configured.limit_amount):
         return None
     target = snapshot.target
-    needed = configured.compute_key_share(served.hash)
-    if can_raise_served_key(snapshot) and needed.amount is not None and needed.reset is None:
-        advice = f"run `rotator add --name {target.name} --limit {configured.limit_amount:.15g}`"
-    else:
-        amount = "none" if needed.amount is None else format_limit(needed.amount, needed.reset)
-        advice = f"set the limit of the key {short_hash(served.hash)} to {amount} in OpenRouter's console"
     lower = format_limit(in_force.limit_amount, in_force.limit.reset)
     detail = (
         f"The limit in force is {lower} instead of {format_configured_limit(target.key)}, because "
-        f"no run raises this key's own limit. To raise it, {advice}."
+        f"no run raises this key's own limit. To raise it, {_advise_share(snapshot, configured, served.hash)}."
     )
     return Finding(Reason.LIMIT_DIFFERS, detail)
+
+
+def check_higher_limit(snapshot: Snapshot) -> Finding | None:
+    """Return a finding, which changes no state, if no run stops the served key at a lifetime limit."""
+    key = snapshot.find_served_key()
+    if key is None or not key.limits_known or snapshot.ledger.whole_life:
+        return None
+    budget = get_enforced_budget(snapshot)
+    if budget is None or budget.limit.reset or budget.is_exhausted():
+        return None
+    own_limit = min(budget.limit_amount, inf if key.limit is None else key.limit)
+    spendable = own_limit - (budget.spent_by_key.get(key.hash) or 0.0)
+    reachable = budget.reported_spent + spendable
+    if spendable <= 0 or not is_clearly_lower(budget.limit_amount, reachable):
+        return None
+    detail = (
+        f"It can spend {format_money(reachable)} instead of {format_configured_limit(snapshot.target.key)}, "
+        "because its spending history is incomplete, so runs do not count its deleted keys. "
+        f"To lower the served key's own limit, {_advise_share(snapshot, budget, key.hash)}."
+    )
+    return Finding(Reason.LIMIT_DIFFERS, detail)
+
+
+def _advise_share(snapshot: Snapshot, budget: Budget, key_hash: str) -> str:
+    """Return how to give the served key its share of the configured limit."""
+    share = budget.compute_key_share(key_hash)
+    if can_set_served_limit(snapshot) and share.amount is not None and share.reset is None:
+        amount = format_limit_argument(f"{budget.limit_amount:.15g}", None)
+        return f"run `rotator add --name {snapshot.target.name} --limit {amount}`"
+    amount = "none" if share.amount is None else format_limit(share.amount, share.reset)
+    return f"set the limit of the key {short_hash(key_hash)} to {amount} in OpenRouter's console"

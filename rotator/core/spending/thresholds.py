@@ -35,7 +35,7 @@ from rotator.core.spending.exemptions import (
     is_shared_without_limit,
 )
 from rotator.core.spending.limit_in_force import (
-    can_raise_served_key,
+    can_set_served_limit,
     check_lower_limit,
     get_budget_in_force,
     is_clearly_lower,
@@ -288,7 +288,7 @@ def advise_higher_limit(snapshot: Snapshot) -> str:
     """Return a sentence about how to raise the limit that has stopped the served key."""
     if snapshot.target.is_customer:
         return "To raise the limit, use `rotator customer set` with --limit or --plan."
-    if not can_raise_served_key(snapshot):
+    if not can_set_served_limit(snapshot):
         return f"`rotator check {snapshot.target.name}` shows how to raise the limit."
     _, reset = _get_reached_limit(snapshot)
     amount = format_limit_argument("AMOUNT", reset)

@@ -8,7 +8,8 @@ from enum import Enum, auto
 from pathlib import Path
 
 from rotator.config.editor import ShellHook
-from rotator.core.keys.model import IssuedKey, KeyLimit
+from rotator.core.keys.model import IssuedKey
+from rotator.core.spending.key_shares import KeyShare
 from rotator.core.target import SecretRef
 from rotator.services.common.standalone import NO_NETWORK_OPTIONS, NetworkOptions
 
@@ -159,7 +160,7 @@ class TargetPlan:
         other_files: the target's files that the request does not name.
         requests_limit: whether the request has an amount for this target, even the current amount.
         lowers_limit: whether that amount is below the configured one.
-        raised_limit: the higher lifetime limit that `key` gets now, or None.
+        key_shares: the lifetime limits that the target's keys get now.
         confirms_limit: whether that amount ends the served key's exemption.
         is_exempt: whether the limit is not enforced on the served key afterwards.
         removes_limit: whether the target's keys lose their limit now.
@@ -190,7 +191,7 @@ class TargetPlan:
     other_files: tuple[str, ...] = ()
     requests_limit: bool = False
     lowers_limit: bool = False
-    raised_limit: KeyLimit | None = None
+    key_shares: tuple[KeyShare, ...] = ()
     confirms_limit: bool = False
     is_exempt: bool = False
     removes_limit: bool = False
@@ -221,7 +222,7 @@ class TargetPlan:
     def has_work(self) -> bool:
         """Whether anything changes at all."""
         changes = (self.adopts, self.creates_key, self.delivers, self.removes_limit)
-        return self.changes_config or self.confirms_limit or any((*changes, self.raised_limit))
+        return self.changes_config or self.confirms_limit or any((*changes, self.key_shares))
 
 
 @dataclass(frozen=True, slots=True)

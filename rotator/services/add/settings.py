@@ -13,7 +13,7 @@ from rotator.config.targets import DEFAULT_POLICY_NAME
 from rotator.core.formatting import format_configured_limit, format_money
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, clamp_limit
+from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.limit_preview import preview_served_key
@@ -24,7 +24,8 @@ from rotator.core.spending.exemptions import (
     is_below_limit,
     is_shared_without_limit,
 )
-from rotator.core.spending.limit_in_force import can_raise_served_key, check_lower_limit
+from rotator.core.spending.key_shares import plan_key_shares
+from rotator.core.spending.limit_in_force import check_higher_limit, check_lower_limit
 from rotator.core.spending.limits import build_configured_budget
 from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import NEVER_RESETS, KeySettings, Target
@@ -187,9 +188,13 @@ def add_effects(
                 installation=installation.id if installation else "",
                 now=current_time(),
             )
-            peers = frozenset(others & configured.keys())
-            snapshot = replace(snapshot, served_by_peers={planned.key.hash: peers})
-            result = _plan_raise(_plan_exemption(result, snapshot), snapshot, planned.key)
+            peers = {
+                old.hash: frozenset(name for name in served if served[name] == old.hash)
+                for old in snapshot.ledger.retiring
+            }
+            peers[planned.key.hash] = frozenset(others & configured.keys())
+            snapshot = replace(snapshot, served_by_peers=peers)
+            result = _plan_shares(_plan_exemption(result, snapshot), snapshot, planned.key)
             warnings += _list_limit_warnings(result, snapshot, planned.key)
             warnings += _forecast_cutoff(result, snapshot, planned.key)
         targets.append(result)
@@ -209,20 +214,17 @@ def _plan_exemption(plan: TargetPlan, snapshot: Snapshot) -> TargetPlan:
     return replace(plan, confirms_limit=confirms, is_exempt=not confirms)
 
 
-def _plan_raise(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -> TargetPlan:
-    """Return the plan with the key's share of a lifetime limit, if the key's limit is lower.
+def _plan_shares(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -> TargetPlan:
+    """Return the plan with each key's share of a lifetime limit, where the key's limit differs.
 
-    The configured amount counts as a raise too, because it may not have reached the key yet.
+    The configured amount counts as a change too, because it may not have reached the key yet.
     """
-    budget = build_configured_budget(snapshot, key, counted={key.hash})
-    is_requested = plan.requests_limit and not (plan.lowers_limit or plan.is_exempt)
-    if not is_requested or budget is None or budget.limit.reset or key.limit is None:
+    if not plan.requests_limit or plan.is_exempt:
         return plan
-    share = budget.compute_key_share(key.hash)
-    amount = clamp_limit(share.amount) or 0.0
-    if amount <= key.limit or budget.is_exhausted() or not can_raise_served_key(snapshot):
-        return plan
-    return replace(plan, raised_limit=replace(share, amount=amount))
+    # A key that is being replaced, or that a new target has yet to adopt, must not be cut off.
+    may_lower = not plan.creates_key and plan.origin is not TargetOrigin.NEW
+    shares = plan_key_shares(snapshot, key, may_raise=not plan.lowers_limit, may_lower=may_lower)
+    return replace(plan, key_shares=tuple(shares))
 
 
 def _list_limit_warnings(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -> Iterator[str]:
@@ -233,7 +235,17 @@ def _list_limit_warnings(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -
     budget = build_configured_budget(snapshot, key, counted={key.hash})
     if budget is None or not (plan.limit or plan.requests_limit):
         return
-    if plan.raised_limit:
+    is_changed = any(share.key is key for share in plan.key_shares)
+    if not is_changed and (other := check_lower_limit(snapshot) or check_higher_limit(snapshot)):
+        yield f"{plan.name}: {other.detail}"
+    elif (plan.limit or is_changed) and (
+        budget.is_exhausted() or budget.reported_spent >= budget.limit_amount
+    ):
+        yield (
+            f"{plan.name} has already reached {format_configured_limit(snapshot.target.key)}, so "
+            "OpenRouter will reject its paid requests: to prevent that, choose a higher --limit"
+        )
+    elif is_changed:
         ledger = snapshot.ledger
         has_other_keys = ledger.retiring or ledger.deleted or parse_marker(key.name)
         is_any_key_gone = not all(snapshot.find_key(old.hash) for old in ledger.retiring)
@@ -243,13 +255,6 @@ def _list_limit_warnings(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -
                 f"which have {format_money(budget.reported_spent)}. {plan.name} can exceed the "
                 "new limit by the missing amount"
             )
-    elif lower := check_lower_limit(snapshot):
-        yield f"{plan.name}: {lower.detail}"
-    elif plan.limit and (budget.is_exhausted() or budget.reported_spent >= budget.limit_amount):
-        yield (
-            f"{plan.name} has already reached {format_configured_limit(snapshot.target.key)}, so "
-            "OpenRouter will reject its paid requests: to prevent that, choose a higher --limit"
-        )
 
 
 def _forecast_cutoff(plan: TargetPlan, snapshot: Snapshot, key: IssuedKey) -> Iterator[str]:

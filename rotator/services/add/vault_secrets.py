@@ -110,9 +110,7 @@ def add_vault_secrets(
     with lock_config(request.config_file, caller.warn):
         if removals:
             prepare_targets(AddPlan(removals), {}, request.network.override(config), caller)
-        limited = (
-            target for target in plan.targets if target.confirms_limit or target.raised_limit
-        )
+        limited = (target for target in plan.targets if target.confirms_limit or target.key_shares)
         if confirmed := tuple(limited):
             prepare_targets(AddPlan(confirmed), {}, request.network.override(result), caller)
         try:

@@ -332,9 +332,9 @@ def prepare_targets(
             operation.audit(
                 "add", _format_audit_detail(plan), plan.imported_key or plan.replaced_key
             )
-            # First, so that an adoption or a new key starts from the raised limit.
-            if plan.key is not None and plan.raised_limit is not None:
-                set_limit_without_plan(context, plan.key, plan.raised_limit, plan.name)
+            # First, so that an adoption or a new key starts from the new limit.
+            for share in plan.key_shares:
+                set_limit_without_plan(context, share.key, share.limit, plan.name)
             if plan.imported_key is not None:
                 _store_key(context, plan, keys[plan.imported_key])
             if plan.replaced_key is not None:

@@ -22,9 +22,10 @@ from rotator.core.formatting import (
     pluralize,
     short_hash,
 )
-from rotator.core.keys.model import IssuedKey, KeyLimit
+from rotator.core.keys.model import IssuedKey
 from rotator.core.model.outcome import Outcome
 from rotator.core.scheduling.durations import format_duration
+from rotator.core.spending.key_shares import KeyShare
 from rotator.services.add.model import AddPlan, HookChange, TargetOrigin, TargetPlan
 from rotator.services.add.workflow import AddResult
 from rotator.services.common.clock import current_time
@@ -41,8 +42,8 @@ _DAEMON_RESTORES_LIMIT = (
     "and then repeat this command."
 )
 
-_DAEMON_LOWERS_LIMIT = (
-    "Until it has the new configuration, a daemon can lower the key's limit again: repeat this "
+_DAEMON_RESTORES_LIMIT = (
+    "Until it has the new configuration, a daemon can change the key's limit again: repeat this "
     "command afterwards."
 )
 
@@ -73,7 +74,7 @@ def print_vault_preview(plan: AddPlan) -> None:
         echo(_HEADINGS[target.origin].format(target.name))
         secret = f"{target.secret.path}, field {target.secret.field}"
         print_rows((("Secret", secret), *_list_key_rows(target), *_list_setting_rows(target)))
-        if not (target.removes_limit or target.confirms_limit or target.raised_limit):
+        if not (target.removes_limit or target.confirms_limit or target.key_shares):
             print_rows((("Now", "changes only the configuration"),))
         echo()
     for warning in plan.warnings:
@@ -101,8 +102,8 @@ def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]
     print_manual_steps([reload] if is_settings_only else [policy, reload])
     if any(target.unsets_limit for target in plan.targets):
         echo(_DAEMON_RESTORES_LIMIT)
-    if any(target.limit and target.raised_limit for target in plan.targets):
-        echo(_DAEMON_LOWERS_LIMIT)
+    if any(target.limit and target.key_shares for target in plan.targets):
+        echo(_DAEMON_RESTORES_LIMIT)
 
 
 def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
@@ -169,8 +170,8 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
     ):
         inherited = format_inherited_limit(target.key.limit, target.key.limit_reset)
         yield "Limit", f"each new key inherits {inherited}; change that with --limit"
-    if target.key and target.raised_limit:
-        yield "Raises", f"{_describe_raise(target.key, target.raised_limit)}, now"
+    for share in target.key_shares:
+        yield "Raises" if share.is_raise else "Lowers", f"{_describe_share(share)}, now"
     if target.has_work:
         for file in target.other_files:
             yield (
@@ -183,9 +184,10 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
         yield "Rotation", f"the {'first' if is_first else 'next'} is due on {when}"
 
 
-def _describe_raise(key: IssuedKey, limit: KeyLimit) -> str:
-    before = format_limit(key.limit or 0.0, key.limit_reset)
-    after = format_limit(limit.amount or 0.0, limit.reset)
+def _describe_share(share: KeyShare) -> str:
+    key = share.key
+    before = "none" if key.limit is None else format_limit(key.limit, key.limit_reset)
+    after = format_limit(share.limit.amount or 0.0, share.limit.reset)
     return f"the own limit of the key {short_hash(key.hash)} from {before} to {after}"
 
 
@@ -257,8 +259,9 @@ def print_configured(plan: AddPlan, config_file: Path) -> None:
     for target in plan.targets:
         if target.removes_limit:
             echo(f"{target.name}: removed the limit")
-        if target.key and target.raised_limit:
-            echo(f"{target.name}: raised {_describe_raise(target.key, target.raised_limit)}")
+        for share in target.key_shares:
+            verb = "raised" if share.is_raise else "lowered"
+            echo(f"{target.name}: {verb} {_describe_share(share)}")
     added = [target.name for target in plan.targets if target.origin is TargetOrigin.NEW]
     if plan.changes_config and added:
         echo(f"Added {format_names(added)} to {config_file}.")
@@ -343,5 +346,5 @@ def _list_notes(result: AddResult) -> Iterator[str]:
         yield f"{subject} needs a restart, because it reads [openrouter] only when it starts."
     else:
         yield f"{subject} needs a reload: send it SIGHUP."
-    if any(target.limit and target.raised_limit for target in plan.targets):
-        yield _DAEMON_LOWERS_LIMIT
+    if any(target.limit and target.key_shares for target in plan.targets):
+        yield _DAEMON_RESTORES_LIMIT

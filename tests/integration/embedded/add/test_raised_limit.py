@@ -1,4 +1,4 @@
-"""A higher lifetime limit reaches the served key, and warnings follow the limit that is in force."""
+"""A new lifetime limit reaches the served key, and warnings follow the limit that is in force."""
 
 from __future__ import annotations
 
@@ -71,7 +71,22 @@ def test_a_command_that_lowers_the_configured_limit_raises_nothing(shop):
 
 def test_a_limit_below_the_recorded_spending_is_pointed_out(shop):
     assert "has already reached $20" in shop.add("--name", "shop", "--limit", "20")
+    assert limit_of(shop) == (0, None)
+    assert [key["limit"] for key in shop.stand.issued().values() if key["usage"] == 85] == [20]
+
+
+def test_a_mistaken_raise_is_taken_back_by_the_command_that_check_prints(shop):
+    shop.wait(hours=1)
+    (old,) = (key for key, data in shop.stand.issued().items() if data["limit"] == 100)
+    shop.account.set_deleted(old)
+    shop.add("--name", "shop", "--limit", "1000")
+    configure(shop, 100)
+    shop.wait(hours=1)
+    assert limit_of(shop) == (100, None)
+    (advice,) = re.findall(r"note .*? spend \$185 .*?`rotator (add .*?)`", shop.run("check"))
+    assert "from $100 lifetime to $15 lifetime" in shop.run(*shlex.split(advice), "--yes")
     assert limit_of(shop) == (15, None)
+    assert advice not in shop.run("check")
 
 
 @pytest.mark.parametrize("settings", [{"limit": 9}, {"limit": 9, "limit_reset": "monthly"}])

@@ -5,8 +5,9 @@ from math import inf
 
 import pytest
 
-from rotator.core.ledger.model import LimitWarning, SpendingReading
-from rotator.core.spending.limit_in_force import check_lower_limit
+from rotator.core.ledger.model import LimitWarning, RemovalMode, SpendingReading
+from rotator.core.spending.key_shares import plan_key_shares
+from rotator.core.spending.limit_in_force import check_higher_limit, check_lower_limit
 from rotator.core.spending.thresholds import (
     build_limit_alert,
     check_limit_exhausted,
@@ -15,7 +16,7 @@ from rotator.core.spending.thresholds import (
     plan_limit_warning,
 )
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import NOW, A, B, ledger, retiring
+from tests.unit.core.builders import NOW, A, B, ledger, retiring, served
 from tests.unit.core.spending.builders import key, listing_snapshot
 
 
@@ -43,7 +44,7 @@ def test_a_threshold_of_the_lower_limit_is_recorded_with_the_configured_amount()
     name, text, _ = build_limit_alert(observe(31, 40, warned=warning(90, 91)))
     assert name == "limit 90 of 300"
     assert "$91 of $100" in text
-    assert "--limit 300`" in text
+    assert "--limit 300/never`" in text
     assert "Only $0.50 is left" in check_nearly_spent(observe(39.5, 40)).detail
 
 
@@ -90,3 +91,48 @@ def test_an_unlimited_target_s_lower_limit_is_shown_but_not_recorded():
     unlimited = observe(40, 40, limit=inf)
     assert "instead of unlimited" in check_lower_limit(unlimited).detail
     assert plan_limit_warning(unlimited) is None
+
+
+def test_a_higher_limit_is_noted_only_while_the_key_can_overspend():
+    assert (
+        "can spend $160 instead of $100" in check_higher_limit(observe(5, 100, limit=100.0)).detail
+    )
+    assert check_higher_limit(observe(5, 40, limit=100.0)) is None
+    assert check_higher_limit(observe(5, 100, limit=100.0, whole_life=True)) is None
+    assert check_higher_limit(observe(0, 0, limit=20.0)) is None
+    assert check_higher_limit(observe(5, 100, limit=inf)) is None
+
+
+def shares(snapshot):
+    planned = plan_key_shares(snapshot, snapshot.find_served_key(), may_raise=True, may_lower=True)
+    return {share.key.hash: share.limit.amount for share in planned}
+
+
+@pytest.mark.parametrize("own_limit", [40, 900])
+def test_add_changes_the_limit_of_no_shared_borrowed_or_leaked_key(own_limit):
+    own = observe(10, own_limit)
+    assert shares(own) == {A: 240}
+    assert not shares(replace(own, served_by_peers={A: frozenset({"other"})}))
+    for flag in ("borrowed", "elsewhere", "compromised"):
+        assert not shares(observe(10, own_limit, served=served(A, **{flag: True}))), flag
+
+
+def test_add_lowers_only_the_target_s_own_working_old_keys():
+    def with_old_key(limit=900, disabled=False, **fields):
+        return listing_snapshot(
+            lifetime_key(A, 10, 900),
+            replace(lifetime_key(B, 30, limit), disabled=disabled),
+            settings=KeySettings(limit=100.0, limit_reset="never"),
+            stored_ledger=ledger(retiring=(retiring(B, **fields),)),
+        )
+
+    assert shares(with_old_key()) == {A: 70, B: 90}
+    for snapshot in (
+        with_old_key(limit=50),
+        with_old_key(disabled=True),
+        with_old_key(limit_kept=True),
+        with_old_key(elsewhere=True),
+        with_old_key(removal=RemovalMode.NEVER),
+        replace(with_old_key(), served_by_peers={B: frozenset({"other"})}),
+    ):
+        assert B not in shares(snapshot)

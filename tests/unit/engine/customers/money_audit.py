@@ -24,11 +24,13 @@ from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.import_key import import_key
 from rotator.engine.reconcile import reconcile
 from rotator.engine.resync import resync
-from rotator.engine.storage.usage_reports import read_period_usage
+from rotator.engine.storage.usage_reports import load_usage, read_period_usage
 from rotator.engine.usage import collect_current_usage
 from rotator.sandbox.openrouter import key_hash
 from rotator.secret import Secret
 from rotator.services.account import spend as spend_service
+from rotator.services.add import settings as add_settings
+from rotator.services.add.model import AddPlan, TargetOrigin, TargetPlan
 from rotator.services.remove import workflow
 from rotator.services.remove.keys import decide_keys
 from rotator.services.remove.plan import TargetRemoval
@@ -422,3 +424,70 @@ class MonthEndShop(AuditedShop):
     def delete(self, owner):
         self.account.delete_key(self.login, owner.keys[0])
         self.deleted_other_keys.add(owner.keys[0])
+
+
+class ChangingLimitShop(AuditedShop):
+    """One application's lifetime limit is raised and lowered across rotations.
+
+    With an even seed, the limit is at first only on the key, so rotator's history is incomplete.
+    """
+
+    def __init__(self, seed):
+        super().__init__(seed)
+        (owner,) = self.owners
+        owner.reset = None
+        owner.name = "app"
+        self.ceiling = self.limit = 3 * LIMIT
+        self.account.update_key(
+            self.login, owner.keys[0], {"limit": self.limit, "limit_reset": None}
+        )
+        settings = KeySettings(limit=self.limit, limit_reset="never") if seed % 2 else KeySettings()
+        owner.application = target("app", path="secret/app", policy=SLOW_POLICY, key=settings)
+        self.year.harness.vault.put("secret/app", {FIELD: owner.plaintext})
+        self.add_again(owner)
+
+    def spend(self):
+        (owner,) = self.owners
+        self.charge(owner.keys[-1], self.rng.randrange(150) / 100)
+        # What an old key spends is the documented overshoot.
+        for key in owner.keys[-2:-1]:
+            self.ceiling += self.charge(key, self.rng.choice([0, 0, 0.25]))
+
+    def change_hands(self):
+        change = self.rng.choice([self.rotate, self.rotate, self.leak, *[self.change_limit] * 3])
+        print(self.year.now, change.__name__)
+        change(*self.owners)
+
+    def change_limit(self, owner):
+        """Apply what `rotator add --limit` plans."""
+        spent = self.charged(owner.keys, None)
+        self.limit = max(1, round(spent) + self.rng.choice([-3, 1, 3, 10, 1000]))
+        self.ceiling = max(self.limit, spent)
+        keys = list_account_keys(self.context, frozenset()).keys
+        before = owner.application
+        owner.application = replace(before, key=KeySettings(limit=self.limit, limit_reset="never"))
+        planned = TargetPlan(
+            "app",
+            before.secret,
+            TargetOrigin.CONFIGURATION,
+            key=keys[self.served(owner)],
+            requests_limit=True,
+            lowers_limit=self.limit < (before.key.limit or 0),
+        )
+        ledgers = {"app": self.year.harness.ledger("app")}
+        config = Mock(targets=[owner.application])
+        with patch.object(add_settings, "current_time", self.context.clock.now):
+            plan = add_settings.add_effects(
+                AddPlan((planned,)), config, ledgers, keys, None, usage=load_usage(self.context)
+            )
+        for share in plan.targets[0].key_shares:
+            self.done["raised" if share.is_raise else "lowered"] += 1
+            self.context.issuer.set_limit(share.key.hash, share.limit)
+        self.sync()
+        assert max(map(self.available, owner.keys)) < self.ceiling - spent + 0.01, "not lowered"
+
+    def audit_limit(self, owner, budget):
+        spent = self.charged(owner.keys, None)
+        reachable = spent + self.available(self.served(owner))
+        assert reachable > self.limit - 0.01 * len(owner.keys), f"stops at {reachable}"
+        assert reachable < self.ceiling + 0.01, f"overspends: {reachable} of {self.limit}"

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from tests.support.tiers import FULL
-from tests.unit.engine.customers.money_audit import AuditedShop, MonthEndShop
+from tests.unit.engine.customers.money_audit import AuditedShop, ChangingLimitShop, MonthEndShop
 
 FIRST = int(os.environ.get("ROTATOR_SEED", "1"))
 
@@ -25,3 +25,13 @@ def test_each_dollar_is_in_one_row_if_keys_are_adopted_or_deleted_around_a_month
     for _ in range(16):
         shop.step()
     assert any("W" not in period for period in shop.closed_rows), "a month has ended"
+
+
+@pytest.mark.table
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 200) if FULL else (2, 1))
+def test_a_lifetime_limit_holds_while_it_is_raised_and_lowered_across_rotations(seed):
+    shop = ChangingLimitShop(seed)
+    for _ in range(30):
+        shop.step()
+    assert shop.done["raised"]
+    assert shop.done["lowered"]
