@@ -44,6 +44,7 @@ from rotator.services.common.config_file import (
 )
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import ChangeRefusedError
+from rotator.services.common.management_key import hash_management_key, list_exposure_warnings
 from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 
@@ -57,6 +58,7 @@ class _Findings:
     installation: Installation | None
     ledgers: Mapping[str, Ledger | None]
     usage: UsageSnapshot | None
+    management_key_hash: str
 
 
 _ACCESS_ERRORS = (RejectedError, UnauthorizedError, UnreadableSecretError)
@@ -211,7 +213,10 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
         usage = None
         with suppress(RejectedError):  # The preview then says that spending may be missing.
             _, usage = read_stored_usage(runtime.ledgers)
-        return _Findings(locations, keys, read_installation(runtime.ledgers), ledgers, usage)
+        installation = read_installation(runtime.ledgers)
+        return _Findings(
+            locations, keys, installation, ledgers, usage, hash_management_key(runtime)
+        )
 
 
 def _plan_named(target: Target, findings: _Findings) -> AddPlan:
@@ -227,7 +232,7 @@ def _plan_targets(
     configured = {target.secret: target.name for target in config.targets}
     names = {*configured.values(), *(group.name for group in config.groups)}
     plans = []
-    warnings: list[str] = []
+    warnings = list_exposure_warnings(findings.locations, findings.management_key_hash, paths)
     for path in paths:
         found = [
             entry for entry in findings.locations if entry.secret == path and is_configurable(entry)
@@ -251,7 +256,7 @@ def _plan_targets(
             f"{entry} gets no target, because it does not have exactly one key that this "
             "installation can manage"
             for entry in found
-            if entry.field not in fields
+            if entry.field not in fields and entry.key_hash != findings.management_key_hash
         )
     owners = [plan.name for plan in plans]
     if request.name is not None and request.name not in owners:

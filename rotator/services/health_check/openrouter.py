@@ -14,11 +14,13 @@ from rotator.core.model import checks
 from rotator.core.model.account_problems import View
 from rotator.core.model.credential_expiry import EXPIRY_WARNING_PERIOD
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
+from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_todays_write_count
-from rotator.errors import ServiceError, UnauthorizedError
+from rotator.errors import RejectedError, ServiceError, UnauthorizedError
+from rotator.services.common.management_key import hash_management_key, list_exposure_warnings
 from rotator.services.health_check.result import CheckResult, suggest_fix
 from rotator.wiring import Runtime
 
@@ -115,3 +117,15 @@ def check_write_quota(runtime: Runtime) -> CheckResult:
         f"{SCHEDULED_QUOTA_FRACTION:.0%} of the quota"
     )
     return CheckResult(name, True, detail, hint, warning=True)
+
+
+def check_management_key_exposure(runtime: Runtime) -> Iterator[CheckResult]:
+    """Yield a warning for each Vault secret of a target that also has the management key."""
+    if runtime.config.vault is None:
+        return
+    key_hash = hash_management_key(runtime)
+    for path in sorted({target.secret.path for target in runtime.config.targets}):
+        with suppress(RejectedError, UnauthorizedError):  # Other checks report a denied secret.
+            locations = find_keys_in_secret(path, runtime.secrets.read(path), {key_hash})
+            for warning in list_exposure_warnings(locations, key_hash, {path}):
+                yield CheckResult(checks.MANAGEMENT_KEY, True, warning, warning=True)

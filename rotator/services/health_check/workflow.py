@@ -25,6 +25,7 @@ from rotator.services.health_check.openrouter import (
     check_credit,
     check_drain_evidence,
     check_management_key,
+    check_management_key_exposure,
     check_write_quota,
 )
 from rotator.services.health_check.result import CheckResult, suggest_fix
@@ -187,6 +188,7 @@ def _check_targets(
         account = find_account_problems(runtime.context(), runtime.config, report)
         for found in account.select(View.CHECK):
             yield CheckResult.from_problem(found.kind.title, found)
+        yield from check_management_key_exposure(runtime)
     except ServiceError as error:
         yield CheckResult(
             "served keys",

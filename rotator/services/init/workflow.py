@@ -30,6 +30,7 @@ from rotator.errors import RejectedError
 from rotator.ports import SecretVersion
 from rotator.services.common.clock import current_time
 from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.management_key import list_exposure_warnings
 from rotator.services.init.access import InitAccess, open_vault
 from rotator.services.init.callbacks import InitConsole, InitPrompts
 from rotator.services.init.search import (
@@ -110,7 +111,10 @@ def create_configuration(
         ConfigWriteError: the file cannot be written.
     """
     with closing(open_vault(access)) as vault:
-        result = _inspect_vault(vault, request, keys, console, prompts)
+        key_hash = access.openrouter.management_key.sha256()
+        result = _inspect_vault(
+            vault, request, keys, console, prompts, management_key_hash=key_hash
+        )
     vault_settings = build_vault_settings(access, result.state)
     initial = access.build_initial_config(request.file, vault_settings, result.state.instance)
     initial = access.save_credentials(initial, console.report)
@@ -125,6 +129,8 @@ def _inspect_vault(
     keys: Mapping[str, IssuedKey],
     console: InitConsole,
     prompts: InitPrompts | None,
+    *,
+    management_key_hash: str,
 ) -> InitResult:
     """Search Vault, and return the targets, notes and state location for the configuration.
 
@@ -160,6 +166,12 @@ def _inspect_vault(
         console.report(_describe_first_key(search, target))
         targets = (target,)
     secrets = [target.secret for target in targets]
+    for warning in list_exposure_warnings(
+        search_result.key_locations, management_key_hash, secrets
+    ):
+        console.warn(warning)
+        if prompts is not None:
+            prompts.confirm_or_abort("Configure a target in that secret anyway?")
     state = state or choose_new_state(writable, secrets, keys.values(), current_time())
     if not search_result.error:
         _report_unwritable_secrets(vault, secrets, console)

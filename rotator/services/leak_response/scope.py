@@ -10,8 +10,9 @@ from pathlib import Path
 from rotator.config import Config, SecretSource
 from rotator.core.target import Target
 from rotator.engine.context import Context
-from rotator.errors import ConfigurationError, OperatorActionRequiredError, ServiceError
+from rotator.errors import OperatorActionRequiredError
 from rotator.services.common.connection import Caller, open_emergency_context, open_runtime
+from rotator.services.common.management_key import hash_management_key
 from rotator.services.common.standalone import StandaloneAccess
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
@@ -58,7 +59,7 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
     account's keys must not keep a leaked key working.
     """
     with open_runtime(config, Mode.LEAKED, caller, emergency=True) as runtime:
-        management_key_hash = _hash_management_key(runtime)
+        management_key_hash = hash_management_key(runtime)
         needs_adoption = False
         try:
             context, has_vault = open_emergency_context(runtime, caller)
@@ -94,12 +95,3 @@ def open_standalone_scope(access: StandaloneAccess, caller: Caller) -> Iterator[
         yield LeakScope(
             create_standalone_context(issuer), caller, access.management_key.sha256(), access.source
         )
-
-
-def _hash_management_key(runtime: Runtime) -> str:
-    """Return the SHA-256 of rotator's own management key, or "" if the key cannot be read."""
-    source = runtime.config.openrouter.management_key
-    try:
-        return runtime.secret_resolver.read(source, "the management key").sha256()
-    except (ConfigurationError, ServiceError):
-        return ""

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import click
 
-from rotator.cli.common.session import InterruptFlag
+from rotator.cli.common.session import InterruptFlag, confirm_or_abort
 from rotator.cli.common.standalone import ask_hidden, ask_management_key
 from rotator.cli.output import echo, escape_controls, warn
 from rotator.core.formatting import pluralize
@@ -98,6 +98,9 @@ class TerminalPrompts:
 
     def ask_management_key(self) -> str:
         return ask_management_key()
+
+    def confirm_or_abort(self, question: str) -> None:
+        confirm_or_abort(question, yes=False)
 
     def ask_first_secret(self, default: str) -> str:
         question = "Path of the secret for your first key"

@@ -71,3 +71,14 @@ def test_a_lifetime_limit_is_raised_before_the_policy_covers_the_secret(stand: S
     assert added.exit_code == 0, added.output
     assert "your own Vault login is used" in " ".join(added.output.split())
     assert record_of(stand, key)["limit"] == 300
+
+
+def test_add_and_check_warn_about_the_management_key_in_an_application_s_secret(stand) -> None:
+    stand.sandbox.vault.write(
+        "apps/shop", {"KEY": stand.make_key(), "ADMIN": stand.sandbox.management_key}
+    )
+    warning = "the management key is in secret/apps/shop, field ADMIN"
+    assert warning in stand.call("add", "secret/apps/shop").stderr
+    assert warning not in stand.call("check").output
+    assert stand.call("add", "secret/apps/shop", "--yes").exit_code == 0
+    assert f"warn  management key: {warning}" in stand.call("check").output

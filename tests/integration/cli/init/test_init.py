@@ -69,6 +69,15 @@ def test_each_key_in_vault_becomes_a_target_and_nothing_is_changed(newcomer: New
     assert [path.name for path in newcomer.folder.iterdir()] == ["config.toml"]
 
 
+def test_the_management_key_in_an_application_s_secret_is_pointed_out(newcomer: Newcomer) -> None:
+    fields = {"ADMIN": newcomer.sandbox.management_key}
+    newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key(), **fields})
+    newcomer.sandbox.vault.write("admin", fields)
+    result = newcomer.call()
+    assert result.exit_code == 0, result.output
+    assert re.findall("the management key is in (.*?),", result.stderr) == ["secret/apps/billing"]
+
+
 def test_the_generated_configuration_works_with_plan_and_run(newcomer: Newcomer) -> None:
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
     assert newcomer.call().exit_code == 0
