@@ -259,6 +259,8 @@ def find_setting_warnings(text: str, source: Path, setting: KeyPath) -> tuple[st
 
 def _describe_syntax_error(text: str, error: Exception) -> str:
     """Return the part of a TOML syntax error that follows the file name: line, cause and hint."""
+    if isinstance(error, RecursionError):
+        return ": is nested too deeply: remove the surplus brackets or braces"
     if not isinstance(error, tomllib.TOMLDecodeError):
         return f": invalid TOML: {type(error).__name__}"
     reason = str(error)

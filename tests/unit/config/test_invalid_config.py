@@ -517,7 +517,7 @@ def test_an_invalid_plan_is_rejected_with_its_location(plan: str, problem: str) 
         (b"a = 50,00", "config.toml:1: invalid TOML: Expected newline or end of document"),
         (b"# Caf\xe9\na = \xff", "config.toml:1: is not UTF-8 text: save the file as UTF-8"),
         ("a = 1".encode("utf-16"), "config.toml:1: is not UTF-8 text: save the file as UTF-8"),
-        (b"a = " + b"[" * 50_000, "config.toml: invalid TOML"),
+        (b"a = " + b"[" * 50_000, "config.toml: is nested too deeply"),
         (b"a = " + b"9" * 5_000, "config.toml: invalid TOML"),
     ],
 )
