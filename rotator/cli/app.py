@@ -147,7 +147,7 @@ class CliSession:
             raise ConfigurationError((*error.problems, *self._explain_lookup(), hint)) from None
 
     def _explain_lookup(self) -> Iterator[str]:
-        """Yield why the user's default configuration was not used."""
+        """Yield why the user's default configuration, or one in this directory, was not used."""
         if str(self.config_path) == DEFAULT_CONFIG_PATH:
             try:
                 find_user_config(os.environ)
@@ -156,6 +156,11 @@ class CliSession:
             path = locate_user_config(os.environ)
             if path is not None and not any(map(os.path.lexists, (self.config_path, path))):
                 yield f"the per-user configuration {path} does not exist either"
+            if os.access("config.toml", os.R_OK):
+                yield (
+                    "config.toml in the current directory is not loaded automatically: "
+                    "if it is your rotator configuration, add `--config config.toml`"
+                )
 
     def set_up_logging(self, config: Config, log_level: str | None = None) -> None:
         """Configure logging. ``--log-level`` overrides `log_level`, which overrides `config`."""
@@ -205,7 +210,12 @@ class LazyCommandGroup(AdvisingGroup):
             ctx.fail("ROTATOR_CONFIG is empty: set it to a file, or unset it")
         ctx.meta[_IS_BARE] = not args
         with _sanitize_click_errors():
-            return super().parse_args(ctx, normalize_args(args))
+            try:
+                return super().parse_args(ctx, normalize_args(args))
+            except click.NoSuchOption as error:
+                if error.option_name != "--once":
+                    raise
+                ctx.fail("--once is an option of `run`; did you mean `rotator run --once`?")
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         del ctx

@@ -46,6 +46,13 @@ def test_current_directory_is_not_searched(file):
     assert "etc.toml: cannot be read" in check(XDG_CONFIG_HOME=".")
 
 
+def test_the_error_mentions_a_configuration_in_the_current_directory(file):
+    assert "add `--config config.toml`" in check()
+    assert "current directory" not in check("--config", "other.toml")
+    file.unlink()
+    assert "current directory" not in check()
+
+
 def test_order_is_option_variable_system_user(file, tmp_path):
     set_user_config(file, os.environ)
     assert f"{file}: 1 target" in check()

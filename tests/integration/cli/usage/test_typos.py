@@ -229,3 +229,10 @@ def test_a_target_s_name_after_leaked_leads_to_the_command_for_a_target(stand: S
 def test_an_unquoted_restart_command_is_explained(stand: Stand) -> None:
     assert "in quotes" in stand.call("add", ".env", "--restart", "docker", "up", "-d").stderr
     assert "in quotes" not in stand.call("add", ".env", "--restart", "docker up", "-d").stderr
+
+
+def test_once_without_a_command_suggests_run() -> None:
+    result = run_cli("--once")
+    assert result.exit_code == 2
+    assert "`rotator run --once`" in result.stderr
+    assert "No such option" in run_cli("--xyzzy").stderr
