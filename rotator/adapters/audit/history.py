@@ -107,6 +107,7 @@ _FAILURE_DESCRIPTIONS = {
     "file": "a file could not be updated",
     "published": "a hook failed",
     "before_disable": "a hook failed",
+    "reload": "the configuration was not reloaded",
 }
 """The description of each failed step. Any other step is reported as a failed rotation."""
 
@@ -214,7 +215,9 @@ class _OperationSummary:
             self.interrupted |= step == "publish"
         elif not _is_expected_failure(record, step):
             cause = _get_text_field(record, "error") or "the response was lost"
-            self.failure_message = f"{self._describe_failed_step(step)}: {cause}"
+            self.failure_message = (
+                f"{self._describe_failed_step(step)}: {cause.removeprefix('hook: ')}"
+            )
             self.at = at
 
     def _describe_failed_step(self, step: str) -> str:
@@ -276,6 +279,9 @@ def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
         command = _get_text_field(record, "command")
         is_request = bool(by) and command in _REPLACEMENT_COMMANDS
         description = _COMMAND_DESCRIPTIONS.get(command, f"ran `rotator {command}`")
+        if (command, detail) == ("rotate", "--all"):
+            description += " for every target"
+            detail = ""
         sentence = f"{by} {description}: {detail}" if detail else f"{by} {description}"
     elif name == TargetAttention.name:
         sentence = _describe_reason(_get_text_field(record, "reason")) or detail
@@ -360,7 +366,10 @@ def merge_related_entries(
         elif entry.is_request:
             open_requests.setdefault(target, []).append(index)
         elif entry.what in (HistoryEntryKind.FAILED, HistoryEntryKind.ATTENTION):
-            first = first_occurrences.setdefault((target, entry.sentence.partition(":")[0]), index)
+            problem = entry.sentence.partition(":")[0]
+            if problem == _FAILURE_DESCRIPTIONS["reload"]:
+                problem = entry.sentence  # Another cause is another edit, and not a retry.
+            first = first_occurrences.setdefault((target, problem), index)
             if first != index:
                 earlier = merged[first]
                 updates = {

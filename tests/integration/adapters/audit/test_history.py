@@ -22,6 +22,7 @@ from rotator.events import (
     LedgerChange,
     OperatorCommand,
     Phase,
+    ProcessReload,
     Result,
     SecretPublish,
     SecretWithdraw,
@@ -288,3 +289,23 @@ def test_audit_trails_of_earlier_releases_produce_the_expected_entries(
         entry.at.tzinfo is not None and entry.at > datetime(2026, 1, 1, tzinfo=UTC)
         for entry in entries
     )
+
+
+def test_rejected_reloads_are_counted_by_cause() -> None:
+    about = {"phase": Phase.OUTCOME, "result": Result.FAILED, "holder": "a", "config_sha256": None}
+    reloads = (
+        ProcessReload(op=f"a{number}/reload", error=error, **about)
+        for number, error in enumerate(("a typo", "a hook", "a hook"))
+    )
+    assert [(entry.sentence, entry.times) for entry in history_entries(*reloads)] == [
+        ("the configuration was not reloaded: a typo", 1),
+        ("the configuration was not reloaded: a hook", 2),
+    ]
+
+
+def test_sentences_repeat_no_service_name_and_no_flag() -> None:
+    hook = replace(failed("a1", "hook: sh: exit code 1"), op="a1/published")
+    assert sentences(hook, command("rotate", "--all")) == [
+        "a hook failed: sh: exit code 1",
+        "ana@ops-1 asked for a new key for every target",
+    ]
