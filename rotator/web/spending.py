@@ -89,10 +89,12 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
     ]
     figures: list[SpendingFigure] = []
     checked_at = None
+    month = SpendAmount()
     if account is not None:
         times = (source.observed_at for source in (state.activity, state.credit) if source)
         checked_at = min((account.oldest_listing_at, *times))
         spenders += account.unmanaged_keys
+        month, _ = _compute_month(account, state.activity)
         figures += _iter_totals(account, spenders, state.activity)
         if state.credit is not None:
             figures.append(_build_credit_figure(state.credit))
@@ -108,7 +110,7 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
         for spender in _select_largest(spenders)
     ]
     names = format_names(unusual.values())
-    return SpendingPanel(figures, rows, _summarize(spenders), checked_at, names)
+    return SpendingPanel(figures, rows, _summarize(spenders, month.credits), checked_at, names)
 
 
 def list_page_problems(state: DaemonState) -> list[AccountProblem]:
@@ -148,24 +150,27 @@ def _iter_totals(
     if leader is not None and leader.today:
         notes.append(f"{format_money(leader.today)} by {format_spender_name(leader)}")
     yield _build_total("Today", account.today, *notes, _LISTED_ONLY)
-    yield _build_month(account, activity)
+    month, notes = _compute_month(account, activity)
+    yield _build_total("This month", month, *notes)
     if activity is not None:
         average = format_money(activity.total.credits / len(activity.days))
         yield _build_total("Last 30 days", activity.total, f"{average} a day")
 
 
-def _build_month(account: AccountSpending, activity: ActivityReport | None) -> SpendingFigure:
-    """Return the month as the chart has it, unless the listed keys show that the chart lags."""
+def _compute_month(
+    account: AccountSpending, activity: ActivityReport | None
+) -> tuple[SpendAmount, list[str]]:
+    """Return the month and its notes. It follows the chart, unless the listed keys show a lag."""
     notes = [f"since 1 {account.observed_at:%B}"]
     spent = account.compute_month(activity) if activity is not None else SpendAmount()
     unlisted = spent.credits - account.this_month.credits
     if activity is None or unlisted < -_ROUNDING_USD:
-        return _build_total("This month", account.this_month, *notes, _LISTED_ONLY)
+        return account.this_month, [*notes, _LISTED_ONLY]
     if unlisted > _ROUNDING_USD:
         notes.append(f"{format_money(unlisted)} outside listed keys")
     if activity.is_settling or activity.observed_at.date() < account.observed_at.date():
         notes.append("incomplete")
-    return _build_total("This month", spent, *notes)
+    return spent, notes
 
 
 def _format_figure(amount: float) -> str:
@@ -205,10 +210,13 @@ def _select_largest(spenders: Sequence[Spender]) -> list[Spender]:
     return sorted(selected, key=_rank_by_month, reverse=True)
 
 
-def _summarize(spenders: Sequence[Spender]) -> str:
-    """Return the total of all spenders, and how many of them are close to a limit."""
-    total = format_money(sum(spender.budget.spent_this_month for spender in spenders))
-    text = f"{total} this month by {_format_count(spenders)}."
+def _summarize(spenders: Sequence[Spender], account_total: float) -> str:
+    """Return who has spent the month's total, and how many spenders are close to a limit."""
+    total = sum(spender.budget.spent_this_month for spender in spenders)
+    text = f"{format_money(total)} this month by {_format_count(spenders)}"
+    if (rest := account_total - total) > _ROUNDING_USD:
+        text += f", and {format_money(rest)} by others, such as deleted keys"
+    text += "."
     near_limit = [
         spender for spender in spenders if spender.budget.spent_fraction >= _NEAR_LIMIT_FRACTION
     ]

@@ -93,10 +93,10 @@ def test_monitoring_is_not_healthy_unless_the_keys_were_listed():
         assert "fine" not in render(state).one("section", "verdict").classes
 
 
-def test_spending_comes_after_problems_and_before_healthy_targets():
+def test_spending_comes_after_the_targets():
     page = render(spending_state(), sample=fleet(5, bad=1))
     titles = [title.text.split()[0] for title in page.all("h2", "section")]
-    assert titles == ["Needs", "Spending", "Other", "Recent"]
+    assert titles == ["Needs", "Other", "Spending", "Recent"]
 
 
 def test_the_page_shows_the_same_forecast_as_the_alert():
@@ -182,3 +182,10 @@ def test_a_limit_that_is_not_enforced_is_shown_with_the_command_that_enforces_it
     row = render({"budget_usage": {"app": usage}}).one("li", "spender")
     assert "920% of $50" in row.text
     assert "Run rotator rotate app" in row.text
+
+
+def test_the_sum_below_the_table_accounts_for_deleted_keys():
+    state = with_keys([Spender("helpdesk", BudgetUsage(30), 1, "f" * 64)], activity=None)
+    state["account_spending"] = replace(state["account_spending"], this_month=SpendAmount(42))
+    text = "$30 this month by one unmanaged key, and $12 by others, such as deleted keys."
+    assert text in render(state).source
