@@ -16,6 +16,7 @@ from rotator.adapters.logs.format import log_context
 from rotator.core.model.health import Attempt
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import ProcessIdentity, Snapshot
+from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
@@ -244,11 +245,13 @@ class AccountWatcher:
             )
         self._resync_retry_pending = report.listing_error is not None
         state.resync_error = report.listing_error
-        if report.listing_error is not None:
+        if (failure := report.listing_failure) is not None:
             if not state.stop.is_set():
-                _log.error(
+                _log.log(
+                    logging.WARNING if failure.reason == Reason.RATE_LIMITED else logging.ERROR,
                     "resync incomplete, will retry once the account's keys can be listed: %s",
-                    report.listing_error,
+                    failure,
+                    extra={"reason": failure.reason},
                 )
             return
         key_counts = {"listed": report.key_count, "foreign": report.foreign_key_count}

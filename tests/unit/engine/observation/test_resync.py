@@ -499,3 +499,14 @@ def test_a_requested_rotation_happens_even_if_the_first_ledger_read_failed() -> 
     resync(harness.context, harness.targets, get_request=lambda _: OperatorRequest())
     assert harness.faults.hit == [("vault.read_ledger", Kind.ERROR)]
     assert harness.served_hash() != first
+
+
+def test_a_key_that_the_resync_deletes_is_not_counted_as_an_orphan() -> None:
+    harness = EngineHarness()
+    harness.run()
+    first_key = harness.served_hash()
+    for _ in range(5):
+        harness.clock.advance(timedelta(days=30))
+        resync(harness.context, harness.targets)
+    assert not harness.ledger().tracks_key(first_key)
+    assert {event.orphans for event in harness.trail.events(Resync.name)} == {0}
