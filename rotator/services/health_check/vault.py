@@ -48,7 +48,16 @@ class VaultChecks:
             results.append(self._check_token())
         if not results[-1].ok:
             return results, False
-        return [*results, *self._check_capabilities()], True
+        results += self._check_capabilities()
+        try:
+            self._runtime.ledgers.read(INSTALLATION_DOCUMENT)
+        except ServiceError as error:
+            # Every later check of the store would repeat this failure, such as a missing engine.
+            if all(result.ok for result in results):
+                hint = suggest_fix(error, self._table.kind.state_setting)
+                results.append(CheckResult("Vault state", False, error.summary, hint))
+            return results, False
+        return results, True
 
     def check_secrets(self) -> Iterable[CheckResult]:
         """Return nothing, because `check_access` has checked the capabilities on every secret."""
