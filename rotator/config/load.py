@@ -245,9 +245,17 @@ def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
     return replace(
         config,
         warnings=format_problems(list(builder.warnings()), text, str(source)),
-        ignored=format_problems(problems, text, str(source)),
+        ignored=format_problems([*map(_explain_fallback, problems)], text, str(source)),
         notes=format_problems(list(builder.notes()), text, str(source)),
     )
+
+
+def _explain_fallback(problem: ConfigProblem) -> ConfigProblem:
+    """Add the effect of dropping the default policy, whose targets stay usable in an emergency."""
+    if problem.path[:2] != ("policy", DEFAULT_POLICY_NAME):
+        return problem
+    effect = "this command uses the built-in policy instead, so the dates and steps that it shows are not your policy's"
+    return replace(problem, message=f"{problem.message} ({effect})")
 
 
 def find_setting_warnings(text: str, source: Path, setting: KeyPath) -> tuple[str, ...]:

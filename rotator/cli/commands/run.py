@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -18,6 +17,7 @@ from rotator.cli.common.session import InterruptFlag, pass_session, terminal_cal
 from rotator.cli.common.state_styles import STATE_STYLES
 from rotator.cli.common.target_format import failure_to_json, target_to_json
 from rotator.cli.output import echo, print_failure, print_json, warn
+from rotator.config.salvage import salvage_for_notification
 from rotator.core.formatting import format_names, pluralize, short_hash
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import TargetState
@@ -104,8 +104,7 @@ def _run_once(session: CliSession, *, force: bool, as_json: bool) -> int:
         with InterruptFlag().catch_signals() as stopping:
             result = reconcile_all_once(config, terminal_caller(stopping), force=force)
     except ConfigurationError as error:
-        with suppress(ConfigurationError):  # not even the destinations can be read
-            valid_part = session.read_config_file(lenient=True)
+        if (valid_part := salvage_for_notification(session.config_path)) is not None:
             report_configuration_error(valid_part, terminal_caller(), error)
         raise
     if isinstance(result, RunNotStarted):  # cron's email may contain only this line
