@@ -30,6 +30,14 @@ groups:
           summary: rotator on {{ $labels.instance }} is not ready
           description: The daemon has rotated no keys since it started, usually because it cannot log in to Vault or open the embedded store.
           runbook_url: docs/runbook.md#rotatornotready
+      - alert: RotatorStoreUnavailable
+        expr: rotator_problems{kind="store_unavailable"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: rotator on {{ $labels.instance }} cannot use its store
+          description: No key is rotated, and no customer is added or suspended, until Vault or the embedded store is available. Served keys keep working.
+          runbook_url: docs/runbook.md#rotatorstoreunavailable
       - alert: RotatorManagementKeyRefused
         expr: rotator_management_key_refused == 1
         for: 5m
@@ -136,6 +144,14 @@ groups:
 
   - name: rotator-targets
     rules:
+      - alert: RotatorServedKeyRejected
+        expr: max without (reason) (rotator_target_attention{reason=~"disabled_by_hand|disabled|gone"}) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The key of {{ $labels.target }} was disabled or deleted, and has not been replaced
+          description: OpenRouter rejects the requests of the applications that use the key.
+          runbook_url: docs/runbook.md#rotatorservedkeyrejected
       - alert: RotatorTargetPastMaxAge
         expr: |
           rotator_target_max_age_timestamp_seconds > 0

@@ -11,8 +11,16 @@ from datetime import datetime
 
 from rotator.core.formatting import capitalize_first, short_hash
 from rotator.core.model.account_problems import AccountReport
-from rotator.core.model.alerts import AlertSet, AlertSeverity, build_target_alerts, classify_outage
+from rotator.core.model.alerts import (
+    AlertSet,
+    AlertSeverity,
+    build_target_alerts,
+    classify_outage,
+    name_finding_alert,
+)
 from rotator.core.model.health import Health
+from rotator.core.model.liveness import advise_on_rejected_reload
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.lost_limit import build_lost_limit_alerts
 from rotator.core.reasons import Reason
 from rotator.core.rules.unused_key import build_unused_key_alerts
@@ -29,6 +37,8 @@ GLOBAL_SUBJECT_PREFIX = "*"
 
 STORE_SUBJECT = f"{GLOBAL_SUBJECT_PREFIX}vault"
 HEALTH_SUBJECT = f"{GLOBAL_SUBJECT_PREFIX}health"
+
+_SERVED_KEY_REASONS = (Reason.DISABLED_BY_HAND, Reason.DISABLED, Reason.GONE, Reason.WRONG_ACCOUNT)
 
 
 def collect_alerts(
@@ -121,7 +131,18 @@ def collect_target_alerts(
             ranks |= dict.fromkeys(byok_alerts.values(), (AlertSeverity.OVERSPENDING, 0.0))
             alerts |= byok_alerts | build_lost_limit_alerts(snapshot)
             alerts |= build_unused_key_alerts(snapshot)
-        yield name, AlertSet(report.finished_at, alerts, ranks=ranks)
+        # A reconcile that failed early has not checked everything. The early time resolves nothing.
+        is_complete = plan is not None and plan.has_complete_findings
+        observed_at = report.finished_at if is_complete else MIN_TIMESTAMP
+        yield name, AlertSet(observed_at, alerts, ranks=ranks, unchecked=_list_unchecked(snapshot))
+
+
+def _list_unchecked(snapshot: Snapshot | None) -> tuple[str, ...]:
+    """Return the names of the alerts that need a lookup of the served key, if there was none."""
+    if snapshot is None or (served := snapshot.served) is None or snapshot.find_lookup(served.hash):
+        return ()
+    names = (name_finding_alert(reason, served.hash) for reason in _SERVED_KEY_REASONS)
+    return (*names, name_finding_alert(Reason.TOO_MANY_DEAD, None))
 
 
 def build_health_alerts(context: Context, health: Health, subject: str) -> dict[str, AlertSet]:
@@ -209,6 +230,28 @@ def build_configuration_alerts(
     resolved_message = f"{host} can use its configuration again"
     return {
         f"{GLOBAL_SUBJECT_PREFIX}configuration {host}": AlertSet(
+            context.clock.now(), alerts, resolved_message=resolved_message
+        )
+    }
+
+
+def build_reload_alerts(
+    context: Context, error: str | None, *, needs_restart: bool
+) -> dict[str, AlertSet]:
+    """Return the alert about a daemon's rejected reload. `error` is None if there is none.
+
+    The subject names the process, so that no replica or single run on its host resolves the alert.
+    """
+    daemon = f"rotator on {context.identity.host}"
+    alerts = {}
+    if error is not None:
+        advice = capitalize_first(advise_on_rejected_reload(needs_restart=needs_restart))
+        alerts["restart" if needs_restart else "invalid"] = (
+            f"{daemon} rejected a reload, and keeps its previous configuration ({error}). {advice}"
+        )
+    resolved_message = f"{daemon} has accepted its configuration file again"
+    return {
+        f"{GLOBAL_SUBJECT_PREFIX}reload {context.identity.holder}": AlertSet(
             context.clock.now(), alerts, resolved_message=resolved_message
         )
     }

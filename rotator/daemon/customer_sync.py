@@ -44,13 +44,14 @@ class CustomerSync:
     def load(self) -> None:
         """Read the customer lists for the first time, and register all targets (startup job).
 
-        A list that cannot be read is only logged, and the heartbeat retries it.
+        A list that cannot be read becomes a warning, and the heartbeat retries it.
         """
         try:
             self._runtime.customers.sync(self._state.require_context())
         except ServiceError as error:  # the heartbeat retries; other targets must not wait
-            _log.error("failed to read the customer lists, will retry: %s", error)
-        self.apply_target_set()
+            self.apply_target_set(error)
+        else:
+            self.apply_target_set()
 
     def poll(self, paths: Collection[str] | None = None) -> None:
         """Sync the customer lists, and queue new and changed customers (sync and wake-up jobs)."""
@@ -64,7 +65,7 @@ class CustomerSync:
         the sync to some lists.
 
         Nothing is synced before the daemon has connected, during a Vault outage or a shutdown. A
-        failed read is only logged, and the lists that could be read are still applied.
+        failed read becomes a warning, and the lists that could be read are still applied.
 
         Returns:
             How the set of targets has changed. The caller has to reconcile the changed targets.
@@ -75,13 +76,16 @@ class CustomerSync:
         # `sync` reports a change to one caller only. Hold the lock until the change is applied, so
         # that a concurrent caller that gets "no change" already finds it in the registry.
         with self._lock:
+            read_error = None
             try:
                 if not self._runtime.customers.sync(state.context, paths):
                     return TargetSetDiff((), (), ())
-            except (ServiceError, AuditUnavailableError) as error:
-                # Continue, because the lists that could be read may have changed.
+            except ServiceError as error:
+                read_error = error
+            except AuditUnavailableError as error:
                 _log.error("failed to read the customer lists, will retry: %s", error)
-            diff = self.apply_target_set()
+            # Also after an error, because the lists that could be read may have changed.
+            diff = self.apply_target_set(read_error)
         if diff:
             _log.info("customers: %s", diff)
         if len(diff.added) >= _MIN_NEW_TARGETS_FOR_ESTIMATE:
@@ -93,12 +97,15 @@ class CustomerSync:
             self._reconciler.enqueue(name)
         return diff
 
-    def apply_target_set(self) -> TargetSetDiff:
+    def apply_target_set(self, read_error: ServiceError | None = None) -> TargetSetDiff:
         """Apply the configured targets and the known customers to the registry and the fleet.
 
         Also logs new warnings about customer lists, and updates the planner settings that depend on
         the number of targets. Reads nothing from Vault. Runs in a thread of its own for a reload,
         and in the startup, customer sync and resync jobs.
+
+        Args:
+            read_error: why the preceding sync failed, for the `reason` in the log.
 
         Returns:
             How the set of targets has changed.
@@ -108,12 +115,7 @@ class CustomerSync:
             state = self._state
             runtime = self._runtime
             runtime.customers.configure(state.config.groups)
-            warnings = runtime.customers.warnings()
-            previous_warnings = state.roster_warnings
-            for warning, warning_id in warnings.items():
-                if warning_id not in previous_warnings.values():
-                    _log.warning("%s", warning)
-            state.roster_warnings = warnings
+            self._publish_warnings(read_error)
             # Taken before the targets, because a worker may read a newer list in between.
             customer_lists = runtime.customers.customer_lists()
             targets = (*state.config.targets, *runtime.customers.targets())
@@ -126,3 +128,13 @@ class CustomerSync:
             # Published last, because a wake-up reconciles a customer as soon as the list has it.
             state.customer_lists = customer_lists
             return diff
+
+    def _publish_warnings(self, read_error: ServiceError | None) -> None:
+        """Put the warnings about customer lists into the daemon's state, and log the new ones."""
+        unreadable = self._runtime.customers.unreadable_warnings()
+        warnings = {**self._runtime.customers.warnings(), **unreadable}
+        for warning, warning_id in warnings.items():
+            if warning_id not in self._state.roster_warnings.values():
+                cause = read_error if warning in unreadable else None
+                _log.warning("%s", warning, extra={"reason": cause.reason} if cause else None)
+        self._state.roster_warnings = warnings

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from math import inf
 
+from rotator.core.reasons import Reason
 from rotator.daemon.controller.watchdog import ActivityTracker
 from rotator.errors import ShutdownRequestedError
 
@@ -161,7 +162,11 @@ class BackgroundJob:
                     pass  # the change was rejected before it started
                 except Exception as error:  # noqa: BLE001 - the next run may succeed
                     _log.error(
-                        "unexpected %s in job %s", type(error).__name__, self._name, exc_info=True
+                        "unexpected %s in job %s",
+                        type(error).__name__,
+                        self._name,
+                        exc_info=True,
+                        extra={"reason": Reason.DEFECT},
                     )
 
     def _take_run_request(self) -> bool:

@@ -21,6 +21,9 @@ _log = logging.getLogger("rotator.daemon.loop")  # the released name, for log fi
 _CREDIT_POLL_SECONDS = 180.0
 """Longest interval between credit polls, so that exhaustion is reported within five minutes."""
 
+_RETRY_SECONDS = 30.0
+"""Interval after a failed check of the store, which counts as unavailable until a check succeeds."""
+
 
 class LivenessJob:
     """The job from which `status` and `check` learn that the daemon runs, and with which file."""
@@ -71,6 +74,7 @@ class LivenessJob:
             rules_digest=state.config.rules,
             is_daemon=True,
             needs_restart=state.needs_restart,
+            reload_error=state.reload_error or "",
             is_ready=is_ready,
             takes_over=takes_over,
         )
@@ -78,4 +82,6 @@ class LivenessJob:
         evidence = liveness.to_evidence(state.awake_seconds)
         state.store_attempt = evidence.store
         state.audit_attempt = evidence.audit
-        self._next_at = state.clock.monotonic() + min(liveness.due_in_seconds, _CREDIT_POLL_SECONDS)
+        has_failed = liveness.store_error is not None
+        interval = _RETRY_SECONDS if has_failed else _CREDIT_POLL_SECONDS
+        self._next_at = state.clock.monotonic() + min(liveness.due_in_seconds, interval)

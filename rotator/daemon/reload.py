@@ -13,11 +13,13 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 
 from rotator.config import Config
+from rotator.core.reasons import Reason
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import TargetSetDiff
 from rotator.engine.storage.audit import append_audit_event
 from rotator.errors import AuditUnavailableError, ConfigurationError
 from rotator.events import Phase, ProcessReload, Result
+from rotator.redaction import redact
 from rotator.wiring import new_id
 
 _log = logging.getLogger(__name__)
@@ -25,6 +27,7 @@ _log = logging.getLogger(__name__)
 _NON_RELOADABLE_TABLES = ("openrouter", "vault", "store", "http", "audit")
 _MAX_ERROR_CHARS = 1000
 _STOP_POLL_SECONDS = 0.1
+_REJECTED = {"reason": Reason.RELOAD_REJECTED}
 
 
 def reload_config(
@@ -49,7 +52,6 @@ def reload_config(
         if the reload was interrupted.
     """
     old = state.config
-    state.needs_restart = False
     try:
         new = load()
     except ConfigurationError as error:
@@ -57,7 +59,10 @@ def reload_config(
         return False
     except Exception as error:  # noqa: BLE001 - the status must show the failed reload
         _log.error(
-            "unexpected %s while reading the configuration", type(error).__name__, exc_info=True
+            "unexpected %s while reading the configuration",
+            type(error).__name__,
+            exc_info=True,
+            extra={"reason": Reason.DEFECT},
         )
         _reject_reload(state, (f"internal error: {type(error).__name__}",))
         return False
@@ -68,16 +73,20 @@ def reload_config(
         )
         _log.warning(message, old.source)
         state.reload_error = None
+        state.needs_restart = False
         return False
     if non_reloadable := find_non_reloadable_changes(old, new):
         problems = tuple(f"a change of {name} needs a restart" for name in non_reloadable)
-        state.needs_restart = True
         _reject_reload(state, problems, new)
         return False
     state.config, state.config_at, state.reload_error = new, state.clock.now(), None
+    state.needs_restart = False
     diff = _apply_unless_stopped(apply_targets, should_stop)
     if diff is None:
-        _log.warning("reload interrupted by a stop signal: the next start reads the new file")
+        _log.warning(
+            "reload interrupted by a stop signal: the next start reads the new file",
+            extra={"reason": Reason.STOPPING},
+        )
         _audit_reload(state, Result.FAILED, new.sha256, "interrupted by a stop signal")
         return False
     for warning in new.warnings:
@@ -113,6 +122,8 @@ def _apply_unless_stopped(
 def find_non_reloadable_changes(old: Config, new: Config) -> tuple[str, ...]:
     """Return the names of the changed settings that only a restart can apply."""
     changed = ["instance"] if old.instance != new.instance else []
+    # Hooks and destinations can refer to credentials, which systemd provides only at the start.
+    # logrotate reloads the daemon unattended, and would activate them without their credentials.
     changed += ["hook"] if old.hooks != new.hooks else []
     changed += ["notify"] if old.notify != new.notify else []
     for name in _NON_RELOADABLE_TABLES:
@@ -139,17 +150,20 @@ def _reject_reload(
     The problems are stored in `state.reload_error`, logged and audited.
 
     Args:
-        new: the rejected configuration, or None if the file could not be loaded.
+        new: the configuration that needs a restart, or None if the file could not be loaded.
     """
-    summary = "; ".join(problems).encode(errors="backslashreplace").decode()
+    summary = redact("; ".join(problems).encode(errors="backslashreplace").decode())
     if len(summary) > _MAX_ERROR_CHARS:
         summary = summary[: _MAX_ERROR_CHARS - 1] + "\N{HORIZONTAL ELLIPSIS}"
     if summary == state.reload_error:
-        _log.error("reload failed again, for the same reasons")
+        _log.error("reload failed again, for the same reasons", extra=_REJECTED)
         return
+    state.needs_restart = new is not None
     state.reload_error = summary
     for problem in problems:
-        _log.error("reload failed, keeping the previous configuration: %s", problem)
+        _log.error(
+            "reload failed, keeping the previous configuration: %s", problem, extra=_REJECTED
+        )
     _audit_reload(state, Result.FAILED, new.sha256 if new is not None else None, summary)
 
 

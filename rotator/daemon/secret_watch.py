@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
+from collections.abc import Sequence
 from datetime import datetime
 
 from rotator.daemon.controller.reconciler import Reconciler
@@ -15,7 +16,7 @@ from rotator.engine.observation.secret_watch import SecretChangeDetector
 from rotator.engine.storage.catalog import refresh_stored_documents
 from rotator.engine.storage.incidents import read_incidents
 from rotator.engine.storage.ledger_changes import is_snapshot_outdated, read_ledger_changes
-from rotator.errors import ServiceError
+from rotator.errors import RejectedError, ServiceError
 
 _log = logging.getLogger(__name__)
 
@@ -38,6 +39,7 @@ class SecretWatchJob:
         self._state = state
         self._reconciler = reconciler
         self._watch = SecretChangeDetector()
+        self._denied_paths: set[str] = set()
         self._refresh_at: datetime | None = None
 
     def _refresh_documents(self, context: Context) -> None:
@@ -91,8 +93,7 @@ class SecretWatchJob:
         stopped. Each run also refreshes the stored documents, and checks for changed ledgers
         and files.
 
-        Nothing is done during a Vault outage or a shutdown. A secret that cannot be read, or whose
-        targets have no snapshot yet, is skipped.
+        Nothing is done during a Vault outage or a shutdown.
         """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
@@ -110,13 +111,23 @@ class SecretWatchJob:
                 1 / MAX_VAULT_REQUESTS_PER_SECOND
             ):
                 return
-            snapshots = state.registry.snapshots(names_by_path[path])
-            try:
-                changed_targets = (
-                    self._watch.find_changed_targets(context, path, snapshots) if snapshots else ()
-                )
-            except ServiceError as error:  # the next reconcile of these targets reports the failure
-                _log.info("failed to poll a secret for changes, will retry: %s", error)
-                continue
-            for name in changed_targets:
+            for name in self._poll_secret(context, path, names_by_path[path]):
                 self._reconciler.enqueue(name)
+
+    def _poll_secret(self, context: Context, path: str, names: list[str]) -> Sequence[str]:
+        """Return which of a secret's targets to queue. Those without a snapshot are not compared."""
+        snapshots = self._state.registry.snapshots(names)
+        try:
+            changed = (
+                self._watch.find_changed_targets(context, path, snapshots) if snapshots else ()
+            )
+        except RejectedError:
+            # One reconcile reports the denial, and the target's backoff then sets the retries.
+            is_new = path not in self._denied_paths
+            self._denied_paths.add(path)
+            return names if is_new else ()
+        except ServiceError as error:  # the next reconcile of these targets reports the failure
+            _log.info("failed to poll a secret for changes, will retry: %s", error)
+            return ()
+        self._denied_paths.discard(path)
+        return changed

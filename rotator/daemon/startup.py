@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from rotator.adapters.logs import tag_reason
+from rotator.core.reasons import Reason
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.vault_health import VaultOutageDetector
 from rotator.daemon.controller.watchdog import track_port_calls
@@ -95,7 +96,9 @@ class Startup:
                         message = "operator action required, no key is changed until then"
                     elif isinstance(error, ServiceError) and error.service == "openrouter":
                         message = "failed to reach OpenRouter, will retry"
-                    _log.error("%s: %s", message, error, extra=tag_reason(error))
+                    is_throttled = error.reason == Reason.RATE_LIMITED
+                    level = logging.WARNING if is_throttled else logging.ERROR
+                    _log.log(level, "%s: %s", message, error, extra=tag_reason(error))
                 stop.wait(delay)
                 delay = min(2 * delay, _MAX_STARTUP_RETRY_SECONDS)
                 continue

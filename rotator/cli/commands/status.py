@@ -88,8 +88,9 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
     config = session.load_config(lenient=True)
     names = resolve_names(config, names)
     report = query_status(config, StatusRequest(names, all_customers=everything), terminal_caller())
+    last_run, _ = report.last_run or (None, "")
+    reload_error = last_run and last_run.find_reload_error(report.now)
     if as_json:
-        last_run, _ = report.last_run or (None, "")
         credit = round(report.credit.remaining, 2) if report.credit is not None else None
         print_json(
             {
@@ -97,6 +98,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
                 **_problems_to_json(report),
                 "incidents": [_incident_to_json(incident) for incident in report.incidents],
                 "last_run": last_run and last_run.to_json(),
+                "reload_error": reload_error,
                 "stopped_schedule": report.stopped_schedule and str(report.stopped_schedule),
                 "undelivered_alert": report.undelivered_alert and str(report.undelivered_alert),
                 **_unaccounted_to_json(report.unaccounted),
@@ -107,7 +109,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
         print_global_warnings(report)
         if names:
             _print_named_targets(config, report, show_all=everything)
-            if report.is_audit_failing():
+            if report.is_audit_failing() or reload_error:
                 print_last_run(config, report)
         else:
             if report.rows or not (report.groups or (report.unmanaged and report.unmanaged.keys)):

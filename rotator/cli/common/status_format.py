@@ -233,6 +233,8 @@ def status_report_to_json(
             that process can write its audit trail. `next_at` is when a daemon will report next, and
             equals `at` if the daemon has stopped. `rules` is a digest of the targets, groups and
             policies in that process's configuration
+        reload_error: why the running daemon rejected its last
+            [reload](changes.md#change-the-configuration)
         stopped_schedule: a warning that steps are late because the daemon or the
             [schedule has stopped](schedule.md#if-the-schedule-stops)
         undelivered_alert: a warning that no destination has accepted a pending notification

@@ -14,7 +14,7 @@ from rotator.core.model.alerts import AlertSet, AlertSeverity
 
 
 class View(Flag):
-    """Where a problem is shown, apart from notifications. `RUN` is the result of a single run."""
+    """Where a problem is shown, apart from notifications and metrics. `RUN` is a single run."""
 
     PAGE = auto()
     STATUS = auto()
@@ -145,20 +145,23 @@ class AccountReport:
 
     def select(self, view: View) -> list[AccountProblem]:
         """Return a view's problems, the most severe first."""
-        shown = [problem for problem in self.problems if view in problem.kind.views]
+        shown = [problem for problem in self.list_open() if view in problem.kind.views]
+        return sorted(shown, key=lambda problem: problem.rank)
+
+    def list_open(self) -> list[AccountProblem]:
+        """Return the problems that no other problem has superseded."""
         # The listing in which a key is at its limit precedes the rule's pass that disables the key.
         disabled = {
             problem.key.hash
-            for problem in shown
+            for problem in self.problems
             if problem.key is not None and problem.kind is ProblemKind.KEY_DISABLED
         }
-        shown = [
+        return [
             problem
-            for problem in shown
+            for problem in self.problems
             if problem.kind is not ProblemKind.KEY_AT_LIMIT
             or (problem.key is not None and problem.key.hash not in disabled)
         ]
-        return sorted(shown, key=lambda problem: problem.rank)
 
     def build_alerts(self) -> dict[str, AlertSet]:
         """Return the alerts by subject."""

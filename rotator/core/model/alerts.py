@@ -62,6 +62,7 @@ class AlertSet:
         legacy_names: by an alert's name, the different name that 0.3.0 stores for it.
         resolved_message: the notification to send when all sent alerts are resolved, or "".
         ranks: by an alert's text, its severity and its position among alerts of that severity.
+        unchecked: the names of alerts that the observation can neither raise nor resolve.
     """
 
     observed_at: datetime
@@ -69,6 +70,7 @@ class AlertSet:
     legacy_names: Mapping[str, str] = field(default_factory=dict)
     resolved_message: str = ""
     ranks: Mapping[str, tuple[AlertSeverity, float]] = field(default_factory=dict)
+    unchecked: tuple[str, ...] = field(default=(), kw_only=True)
 
     def get_rank(self, text: str) -> tuple[AlertSeverity, float]:
         return self.ranks.get(text, (AlertSeverity.FAULT, 0.0))
@@ -93,6 +95,10 @@ def classify_outage(error: ServiceError | None) -> str:
     return "unreachable" if error.status is None or error.is_malformed else f"HTTP {error.status}"
 
 
+def name_finding_alert(reason: Reason, key_hash: str | None) -> str:
+    return f"{reason} {short_hash(key_hash or '')}".strip()
+
+
 def build_target_alerts(
     findings: Iterable[Finding],
     failure: FailureRecord | None,
@@ -108,7 +114,7 @@ def build_target_alerts(
         consumer_impact: a sentence on whether applications have a working key during the failure.
     """
     for finding in findings:
-        yield f"{finding.reason} {short_hash(finding.key or '')}".strip(), finding.sentence
+        yield name_finding_alert(finding.reason, finding.key), finding.sentence
     if failure is not None and failure.reason is Reason.REFUSED and is_store_failure(failure):
         yield "failing", f"rotator cannot use its secret: {failure.detail}. {consumer_impact}"
     elif failure is not None and now - failure.since > _FAILURE_ALERT_DELAY:
@@ -167,6 +173,7 @@ def mark_alerts_sent(
                 name: sent_at
                 for name, sent_at in sent_times.items()
                 if name in names
+                or name in alert_set.unchecked
                 or sent_at > alert_set.observed_at
                 or (
                     name.rpartition(" ")[2] in _RETIRED_ALERTS and now - sent_at < timedelta(days=1)

@@ -52,6 +52,13 @@ LEGACY_DAEMON_WARNING = (
 )
 
 
+def advise_on_rejected_reload(*, needs_restart: bool) -> str:
+    """Return the next step, which follows a sentence that names the daemon and its host."""
+    if needs_restart:
+        return "restart it there (`systemctl restart rotator`)"
+    return "correct the file, and reload it there (`systemctl reload rotator`, or send SIGHUP)"
+
+
 @dataclass(frozen=True, slots=True)
 class LastRun:
     """The liveness record, which a daemon writes periodically and `run --once` when it finishes.
@@ -70,6 +77,7 @@ class LastRun:
         needs_restart: whether the daemon rejected its last reload, because only a restart can apply
             the changes. Versions up to 0.6.0 ignore this field too.
         holder: the daemon's unique name, as in claims, or "". Versions up to 0.9.0 ignore it.
+        reload_error: why the daemon rejected its last reload, or "". Versions up to 0.10.0 ignore it.
     """
 
     at: datetime
@@ -80,6 +88,7 @@ class LastRun:
     history: RunHistory = field(default_factory=RunHistory)
     needs_restart: bool = False
     holder: str = field(default="", kw_only=True)
+    reload_error: str = field(default="", kw_only=True)
 
     def is_stale(self, now: datetime) -> bool:
         """Return whether a daemon or cron job should have written a newer record by now."""
@@ -107,6 +116,13 @@ class LastRun:
         """
         return self.may_daemon_be_running and not self.is_stale(now)
 
+    def find_reload_error(self, now: datetime) -> str | None:
+        """Return why a running daemon rejected its last reload, or None."""
+        if not self.is_daemon_running(now):
+            return None
+        # Daemons up to 0.10.0 record only `needs_restart`.
+        return self.reload_error or ("a change needs a restart" if self.needs_restart else None)
+
     def is_healthy(self, now: datetime) -> bool:
         """Return whether the record is current, and its process can write the audit trail."""
         return self.can_write_audit and not self.is_stale(now)
@@ -131,13 +147,15 @@ class LastRun:
             return RunDescription(lead, state)
         state = f"is running on {self.host}"
         advice = ""
-        if self.rules_digest not in ("", rules):
+        if reload_error := self.find_reload_error(now):
+            state += (
+                f" with its previous configuration, because it rejected a reload ({reload_error})"
+            )
+            advice = advise_on_rejected_reload(needs_restart=self.needs_restart)
+        elif self.rules_digest not in ("", rules):
             state += " with targets, groups or policies that differ from this file"
             advice = (
-                "restart it there (`systemctl restart rotator`), because its last reload was "
-                "rejected: a changed setting needs a restart"
-                if self.needs_restart
-                else "reload it there (`systemctl reload rotator`, or send SIGHUP), or correct this file"
+                "reload it there (`systemctl reload rotator`, or send SIGHUP), or correct this file"
             )
         return RunDescription("rotator ", state, advice)
 
@@ -156,7 +174,8 @@ class LastRun:
         history = {"history": self.history.to_json()} if self.history.times else {}
         restart = {"needs_restart": True} if self.needs_restart else {}
         holder = {"holder": self.holder} if self.holder else {}
-        return {**self.to_json(), **history, **restart, **holder}
+        reload = {"reload_error": self.reload_error} if self.reload_error else {}
+        return {**self.to_json(), **history, **restart, **holder, **reload}
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> LastRun:
@@ -176,4 +195,5 @@ class LastRun:
             RunHistory.from_json(document["history"]) if "history" in document else RunHistory(),
             document.get("needs_restart") is True,
             holder=str(document.get("holder", "")),
+            reload_error=str(document.get("reload_error") or ""),
         )

@@ -12,6 +12,7 @@ from rotator.core.formatting import format_target_count
 from rotator.core.model.account_problems import AccountReport, View
 from rotator.core.model.alerts import AlertSet
 from rotator.core.model.health import Attempt
+from rotator.core.model.own_problems import OwnProblemKind
 from rotator.core.spending.account import AccountSpending
 from rotator.core.spending.activity import ActivityReport
 from rotator.core.spending.credit import CreditBalance
@@ -200,6 +201,25 @@ class DaemonState:
         )
         return AccountReport.combine((self.monitor_reports | run_monitors(seen)).values())
 
+    def find_own_problems(self, audit_error: str | None) -> dict[OwnProblemKind, str]:
+        """Return the cause of each of rotator's own problems. This calls no service.
+
+        Args:
+            audit_error: the caller's latest knowledge of why the audit trail fails, or None.
+        """
+        store_error = None
+        if (outage := self.current_outage()) is not None:
+            store_error = outage.cause
+        elif self.store_attempt is not None:
+            # A store that responds has no outage, but may be full, or deny rotator its state.
+            store_error = self.store_attempt.error
+        causes = {
+            OwnProblemKind.STORE_UNAVAILABLE: store_error,
+            OwnProblemKind.AUDIT_UNWRITABLE: audit_error,
+            OwnProblemKind.CONFIG_NOT_IN_FORCE: self.reload_error,
+        }
+        return {kind: cause for kind, cause in causes.items() if cause is not None}
+
     def paused_until(self) -> datetime | None:
         """Return until when writes are paused after an HTTP 429 from OpenRouter, or None."""
         return self.context.rate_limiter.throttled_until() if self.context is not None else None
@@ -262,6 +282,6 @@ class DaemonState:
         parts += dict.fromkeys(problem.kind.title for problem in problems)
         if self.resync_error is not None:
             parts.append("the last resync failed")
-        if self.reload_error is not None:
-            parts.append("the last configuration reload failed")
+        audit_error = self.audit_attempt.error if self.audit_attempt is not None else None
+        parts += (kind.value for kind in self.find_own_problems(audit_error))
         return "; ".join(parts)

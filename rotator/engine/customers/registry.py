@@ -81,6 +81,7 @@ class CustomerRegistry:
         self._writable = writable
         self._lock = threading.Lock()
         self._lists: dict[tuple[str, str], CustomerList] = {}
+        self._errors: dict[tuple[str, str], str] = {}
         self._changed = False
 
     def is_list_path(self, path: str) -> bool:
@@ -141,8 +142,8 @@ class CustomerRegistry:
                 cached = self._lists.get((group.name, path))
                 try:
                     if cached is not None and cached.is_current(context.secrets.metadata(path)):
-                        continue
-                    if self._writable:
+                        current = cached
+                    elif self._writable:
                         # After a start or a reload, the configuration may change the roster, for
                         # example with a plan's new limit. Other processes must learn of that.
                         is_new = cached is None or not cached.version
@@ -151,8 +152,11 @@ class CustomerRegistry:
                         current = read_customer_list(context, group, path)
                 except ServiceError as error:
                     first_error = first_error or error
+                    if not error.already_logged:  # as an outage of the whole store
+                        self._record_error(group, path, str(error))
                     continue
-                if current != cached:
+                self._record_error(group, path, "")
+                if current is not cached and current != cached:
                     if self._writable:
                         _log_ignored_stops(cached, current)
                     # Copy on write, because readers do not take the lock.
@@ -160,6 +164,12 @@ class CustomerRegistry:
                     self._changed = True
         if first_error is not None:
             raise first_error
+
+    def _record_error(self, group: Group, path: str, error: str) -> None:
+        """Record why a list could not be synced, or "" after a success. The caller holds `_lock`."""
+        if error != self._errors.get((group.name, path), ""):
+            self._errors = {**self._errors, (group.name, path): error}
+            self._changed = True
 
     def is_fully_loaded(self) -> bool:
         """Return whether every configured customer list has been read at least once."""
@@ -178,6 +188,16 @@ class CustomerRegistry:
             f"{customer_list.group.name}: {warning}": f"{customer_list.group.name} {customer_list.path} {warning.kind}"
             for customer_list in self.customer_lists()
             for warning in customer_list.warnings()
+        }
+
+    def unreadable_warnings(self) -> Mapping[str, str]:
+        """Return a warning for each list whose last sync failed, in the form of `warnings`."""
+        effect = "cannot be loaded, so its sign-ups and suspensions are not applied"
+        return {
+            f"{group.name}: {path} {effect}: {error}": f"{group.name} {path} unreadable"
+            for group in self._groups
+            for path in group.members
+            if (error := self._errors.get((group.name, path)))
         }
 
     def targets(self) -> Iterator[Target]:

@@ -61,6 +61,7 @@ def write_liveness(
     is_daemon: bool,
     is_unattended: bool = False,
     needs_restart: bool = False,
+    reload_error: str = "",
     is_ready: bool = True,
     takes_over: bool = False,
 ) -> LivenessResult:
@@ -76,6 +77,7 @@ def write_liveness(
         is_daemon: whether this process is a daemon, and so promises another record.
         is_unattended: whether this is a `run --once` that a schedule may have started.
         needs_restart: whether this daemon rejected its last reload, because it needs a restart.
+        reload_error: why this daemon rejected its last reload, or "".
         is_ready: whether this daemon can work. If not, it leaves a running daemon's record alone.
         takes_over: whether this daemon has just started, and so replaces another daemon's record.
             After a rolling update, that daemon would mark the record as stopped.
@@ -99,11 +101,13 @@ def write_liveness(
         )
         if is_another_running and not is_ready:
             return LivenessResult(audit_error)
+        # A process that has rejected no reload must not hide that another daemon has.
+        reports_reload = is_daemon and (bool(reload_error) or not is_another_running)
         is_unchanged = (
             previous is not None
             and previous.can_write_audit == can_write_audit
             and previous.rules_digest == rules_digest
-            and (previous.needs_restart == needs_restart or not is_daemon)
+            and (previous.reload_error == reload_error or not reports_reload)
             and (previous.holder == context.identity.holder or not takes_over)
         )
         if previous is not None and is_unchanged and previous.is_healthy(now):
@@ -123,6 +127,7 @@ def write_liveness(
             history,
             needs_restart,
             holder=context.identity.holder if is_daemon else "",
+            reload_error=reload_error,
         )
         context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_document(), record.version)
     except CheckAndSetConflictError:

@@ -206,7 +206,7 @@ def _reconcile_and_notify(
             runtime.notifier,
             context,
             run.reports | run.others,
-            roster_warnings,
+            {**roster_warnings, **runtime.customers.unreadable_warnings()},
             credit=None,
             runaways={},
             store_title=config.backend.kind.title,

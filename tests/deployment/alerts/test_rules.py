@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 from dataclasses import dataclass, field
@@ -57,6 +58,13 @@ CASES = [
     Case("RotatorAbsent", {}, 6, 4, {}),
     Case("RotatorDeadLoop", {f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}": flat(60)}, 8, 5),
     Case("RotatorDeadLoop", {f"rotator_workers_wedged{{{INSTANCE}}}": "0x10 1x6000"}, 14, 12),
+    Case(
+        "RotatorStoreUnavailable",
+        {f'rotator_problems{{kind="store_unavailable",{INSTANCE}}}': "0 1 0x8 1x6000"},
+        21, 20, {**LABELS, "kind": "store_unavailable"},
+    ),
+    Case("RotatorServedKeyRejected", attention("disabled_by_hand"), 105, 104, TARGET),
+    Case("RotatorServedKeyRejected", attention("gone"), 105, 104, TARGET),
     Case("RotatorNotReady", {f"rotator_ready{{{INSTANCE}}}": "0x6000"}, 16, 14),
     Case(
         "RotatorManagementKeyRefused",
@@ -244,3 +252,24 @@ def test_no_alert_fires_when_nothing_is_wrong(name: str, tmp_path: Path) -> None
 def test_promtool_reports_a_wrong_expectation(tmp_path: Path) -> None:
     wrong = [check("RotatorAbsent", 100, [{"exp_labels": {"severity": "critical"}}])]
     assert "FAILED" in run_promtool(find_program("promtool"), tmp_path, [test_of(UP, wrong)])
+
+
+def test_the_first_tile_says_whether_each_job_has_a_daemon_that_can_work(tmp_path: Path) -> None:
+    board = json.loads((ROOT / "deploy/grafana/rotator.json").read_text(encoding="utf-8"))
+    query = board["panels"][0]["targets"][0]["expr"].replace("$job", "rotator|other")
+    ready = {f"rotator_ready{{{INSTANCE}}}": "1x10"}
+    sealed = {**ready, f'rotator_problems{{kind="store_unavailable",{INSTANCE}}}': "1x10"}
+    cases = [
+        (ready, 1),  # 0.10.0 has no `rotator_problems`
+        ({}, 0),
+        (sealed, 0),
+        ({**sealed, 'rotator_ready{job="rotator",instance="b"}': "1x10"}, 1),
+        ({**ready, 'up{job="other",instance="b"}': "0x10"}, 0),
+        ({**ready, f"rotator_management_key_refused{{{INSTANCE}}}": "1x10"}, 0),
+        ({**ready, f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}": "60x10"}, 0),
+    ]
+    tests = []
+    for series, value in cases:
+        expected = {"expr": query, "eval_time": "9m", "exp_samples": [{"labels": "{}", "value": value}]}
+        tests.append({**test_of(series, []), "promql_expr_test": [expected]})
+    assert run_promtool(find_program("promtool"), tmp_path, tests) == ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -42,6 +43,12 @@ def web_views(daemon: Daemon) -> tuple[StatusPage, MetricsCollector]:
     state = daemon.state
     recorder, overviews = AuditRecorder(state.context.audit, state.clock), OverviewCache(state)
     return StatusPage(state, recorder, overviews), MetricsCollector(state, recorder, overviews)
+
+
+def count_problems(metrics: MetricsCollector) -> dict[str, float]:
+    """Return the samples of `rotator_problems`, by the name of the kind's enum member."""
+    samples = re.findall(r'rotator_problems\{kind="(\w+)"\} (.+)', metrics.render().decode())
+    return {kind.upper(): float(count) for kind, count in samples}
 
 
 def wait_until_reconciled(daemon: Daemon, *names: str) -> None:

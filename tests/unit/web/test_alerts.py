@@ -97,3 +97,15 @@ def test_a_panel_that_is_empty_while_all_is_well_says_so(path: Path) -> None:
     assert [
         panel["title"] for panel in empty if not panel["fieldConfig"]["defaults"].get("noValue")
     ] == []
+
+
+def test_tiles_show_the_present_and_are_not_green_without_data() -> None:
+    panels = json.loads(DASHBOARDS[0].read_text(encoding="utf-8"))["panels"]
+    tiles = [panel for panel in panels if panel["type"] == "stat"]
+    assert all(target["instant"] for tile in tiles for target in tile["targets"])
+    # Without data, Grafana uses the color of the first threshold.
+    assert {
+        tile["title"]: tile["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"]
+        for tile in tiles
+        if tile["options"]["colorMode"] != "none"
+    } == {"Can work": "red", "Last heartbeat": "red", "Targets needing attention": "transparent", "Last resync": "transparent"}

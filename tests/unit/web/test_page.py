@@ -250,7 +250,7 @@ def test_process_wide_problems_are_shown_first(clock: FakeClock) -> None:
         "OpenRouter rejects the managem",
         "The audit trail cannot be writ",
         "A thread is stuck billing-api:",
-        "The configuration file is not ",
+        "The last configuration reload ",
         "The last resync failed Orphane",
         "One of rotator's credentials w",
     ]

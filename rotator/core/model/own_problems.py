@@ -1,0 +1,13 @@
+"""The kinds of rotator's own problems, as `ProblemKind` has those of the account."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+
+class OwnProblemKind(Enum):
+    """A problem that `DaemonState.find_own_problems` derives. The value is its title."""
+
+    STORE_UNAVAILABLE = "the store is unavailable"
+    AUDIT_UNWRITABLE = "the audit trail cannot be written"
+    CONFIG_NOT_IN_FORCE = "the last configuration reload failed"

@@ -1,0 +1,186 @@
+"""When rotator itself cannot do its work, or an edit is not in force, every view says so."""
+
+from __future__ import annotations
+
+import logging
+from datetime import timedelta
+
+import pytest
+
+from rotator.adapters.notify import Notifier
+from rotator.daemon.jobs import Job
+from rotator.daemon.loop import Daemon
+from rotator.daemon.notifications import NotificationLoop
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.harness import count_problems, running, wait_until_resynced, web_views
+from tests.support.customers import GROUP
+from tests.support.stand import eventually
+
+NOTIFY = '[notify]\nto = [{ env = "DESTINATION" }]\n'
+HOOK = '[[hook]]\non = "published"\ncall = ["true"]\n'
+
+
+@pytest.fixture(autouse=True)
+def sent(stand, receiver, monkeypatch, instant_sleep):
+    """Collect the notifications. The tests start the jobs, instead of the timers."""
+    messages = []
+    monkeypatch.setattr(Notifier, "send", lambda _, __, text, **___: messages.append(text))
+    monkeypatch.setattr(Daemon, "_schedule_periodic_jobs", lambda _: None)
+    monkeypatch.setattr("rotator.daemon.secret_watch.MAX_VAULT_REQUESTS_PER_SECOND", 10_000)
+    stand.environment["DESTINATION"] = receiver.url
+    stand.write(more=NOTIFY)
+    return messages
+
+
+def run_and_notify(daemon, *jobs):
+    state = daemon.state
+    for job in jobs:
+        daemon._jobs[job].start()
+        daemon._jobs[job].join(30)
+        NotificationLoop(state, Notifier(list), timedelta(hours=1), lambda: state.context).send()
+
+
+def fail(stand, path="*", api="vault", status=403):
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api=api, path=path, status=status, count=None)
+    )
+
+
+@pytest.mark.parametrize(
+    ("edit", "cause", "advice"),
+    [
+        (HOOK, "hook needs a restart", "systemctl restart"),
+        ("x = 8d", "invalid TOML", "systemctl reload"),
+    ],
+    ids=["hook", "syntax"],
+)
+def test_a_rejected_reload_is_shown_until_a_reload_is_accepted(
+    stand, sent, caplog, edit, cause, advice
+):
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        stand.write(more=NOTIFY + edit)
+        daemon.reload()
+        assert [r.reason for r in caplog.records if "reload failed" in r.msg] == ["reload_rejected"]
+        stand.write(more=NOTIFY)
+        run_and_notify(daemon, Job.LIVENESS, Job.LIVENESS)
+        stand.call("run", "--once")  # neither hides nor resolves it
+        (notification,) = sent
+        status = stand.call("status", "billing-api")
+        (check,) = (c for c in stand.document("check")["checks"] if c["name"] == "last run")
+        assert (status.exit_code, check["warning"]) == (0, True)
+        for text in (notification, status.stdout, str(check)):
+            assert cause in text
+            assert advice in text
+        assert "the configuration was not reloaded" in stand.call("history").stdout
+        daemon.reload()
+        run_and_notify(daemon, Job.LIVENESS)
+        assert stand.document("status")["reload_error"] is None
+        assert "has accepted" in sent[1]
+
+
+@pytest.mark.slow
+def test_a_replica_does_not_hide_a_rejected_reload_and_a_stop_ends_it(stand):
+    with running(stand) as replica:
+        wait_until_resynced(replica)
+        run_and_notify(replica, Job.LIVENESS)
+        with running(stand) as daemon:
+            wait_until_resynced(daemon)
+            stand.write(more=NOTIFY + HOOK)
+            daemon.reload()
+            run_and_notify(daemon, Job.LIVENESS)
+            run_and_notify(replica, Job.LIVENESS)
+            assert stand.document("status")["reload_error"] == "a change of hook needs a restart"
+        eventually(lambda: not stand.document("status")["reload_error"], "the stop is recorded")
+
+
+@pytest.mark.parametrize(
+    "edit", ["[policy.x]\ngrace = 8d", "[policy.standard]", "[[target]", '[[hook]]\ncall = ["a']
+)
+def test_a_syntax_error_is_notified_once_and_changes_no_key(stand, sent, edit):
+    stand.write(more=f"{edit}\n{NOTIFY}")
+    assert [stand.call("run", "--once").exit_code for _ in range(2)] == [2, 2]
+    (notification,) = sent
+    assert "invalid TOML" in notification
+    assert not stand.issued()
+
+
+def test_an_unreadable_customer_list_is_reported_once_unless_the_store_is_down(stand, sent, caplog):
+    stand.write([], more=NOTIFY + GROUP)
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        fail(stand, "*data/customers")
+        caplog.clear()
+        run_and_notify(daemon, Job.CUSTOMER_SYNC, Job.CUSTOMER_SYNC)
+        assert [r.reason for r in caplog.records if r.levelno >= logging.WARNING] == ["refused"]
+        assert ["cannot be loaded" in text for text in sent] == [True]
+        assert b"rotator_group_attention 1" in web_views(daemon)[1].render()
+        stand.sandbox.faults.clear()
+        run_and_notify(daemon, Job.CUSTOMER_SYNC)
+        assert not daemon.state.roster_warnings
+        fail(stand, status=503)
+        run_and_notify(daemon, Job.CUSTOMER_SYNC)
+        assert not daemon.state.roster_warnings
+        assert count_problems(web_views(daemon)[1])["STORE_UNAVAILABLE"] == 1
+
+
+def test_a_single_run_notifies_about_an_unreadable_customer_list(stand, sent):
+    stand.write([], more=NOTIFY + GROUP)
+    fail(stand, "*data/customers")
+    stand.call("run", "--once")
+    assert "cannot be loaded" in sent[0]
+
+
+def test_a_denied_secret_is_reconciled_once_and_its_key_is_no_orphan(stand):
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        registry = daemon.state.registry
+        fail(stand, "*/apps/billing-api")
+        run_and_notify(daemon, Job.SECRETS)
+        eventually(registry.failures, "the target is failing")
+        run_and_notify(daemon, Job.SECRETS, Job.SECRETS)
+        assert registry.failures()["billing-api"].count == 1
+        run_and_notify(daemon, Job.RESYNC)
+    assert [event["orphans"] for event in stand.events() if event["event"] == "resync"] == [0, 0]
+
+
+def test_a_disabled_key_stays_a_problem_while_the_keys_cannot_be_listed(stand, sent):
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        stand.sandbox.account.set_disabled(stand.served(), disabled=True)
+        run_and_notify(daemon, Job.RESYNC)
+        fail(stand, api="openrouter", status=401)
+        run_and_notify(daemon, Job.RESYNC)
+        assert daemon.state.registry.report("billing-api").status.state == "refused"
+
+
+@pytest.mark.usefixtures("fixed_date", "advance_clock")
+@pytest.mark.parametrize("problem", ["was disabled", "drain deadline"])
+def test_a_rejected_management_key_does_not_repeat_an_open_alert(stand, sent, problem):
+    stand.write(policy='every = "365d"', more=NOTIFY)
+    stand.call("run", "--once")
+    key = stand.served()
+    if problem == "was disabled":
+        stand.sandbox.account.set_disabled(key, disabled=True)
+    else:
+        stand.call("rotate", "billing-api")
+        stand.times.shift += timedelta(days=40)
+    for is_rejected in (False, True, False):
+        stand.times.shift += timedelta(hours=2)
+        stand.sandbox.account.spend(key, 0.01)
+        if is_rejected:
+            fail(stand, api="openrouter", status=401)
+        stand.call("run", "--once")
+        stand.sandbox.faults.clear()
+    assert "\n".join(sent).count(problem) == 1, sent
+
+
+def test_check_reports_a_missing_engine_once(stand):
+    state = stand.config().vault.state
+    stand.path.write_text(stand.path.read_text().replace(f'"{state}"', '"missing/rotator"'))
+    assert stand.call("check").stdout.count("FAIL") == 1
+
+
+def test_plan_says_that_its_dates_are_not_those_of_a_mistyped_policy(stand):
+    stand.write(policy='evry = "1d"')
+    assert "uses the built-in policy" in stand.call("plan").stderr

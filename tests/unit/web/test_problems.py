@@ -1,0 +1,68 @@
+"""Every kind of problem reaches the daemon's views: the metric, the page and the systemd status."""
+
+from __future__ import annotations
+
+import html
+import re
+
+import pytest
+
+from rotator.core.keys.model import IssuedKey
+from rotator.core.model.account_problems import AccountProblem, AccountReport, ProblemKind, View
+from rotator.core.model.health import Attempt
+from rotator.core.model.own_problems import OwnProblemKind
+from rotator.daemon.controller.state import Outage
+from rotator.web.app import WebApp, WebRequest
+from tests.support.fakes.clock import FakeClock
+from tests.unit.core.builders import NOW
+from tests.unit.web.samples import fleet, sample_recorder
+from tests.unit.web.spending_samples import spending_state
+
+CAUSE = "Something odd"
+ROWS = {
+    OwnProblemKind.STORE_UNAVAILABLE: [
+        ({"outage": Outage(NOW, CAUSE)}, "waiting for Vault"),
+        ({"store_attempt": Attempt(0, CAUSE)}, "the store is unavailable"),
+    ],
+    OwnProblemKind.AUDIT_UNWRITABLE: [({"audit_attempt": Attempt(0, CAUSE)}, "audit trail")],
+    OwnProblemKind.CONFIG_NOT_IN_FORCE: [({"reload_error": CAUSE}, "reload failed")],
+}
+"""For each of rotator's own kinds: the states that have it, each with its systemd status."""
+
+
+def view(**overrides):
+    """Return the metric's samples other than 0, the page and the systemd status."""
+    clock = FakeClock(NOW)
+    state = fleet(0).state(clock, **overrides)
+    recorder = sample_recorder(clock)
+    recorder.failing = state.audit_attempt and state.audit_attempt.error
+    web = WebApp(state, recorder, host="127.0.0.1", page=True)
+    metrics, page = (
+        web.respond(WebRequest("GET", path, "", "localhost")).body.decode()
+        for path in ("/metrics", "/")
+    )
+    samples = re.findall(r'rotator_problems\{kind="(\w+)"\} (.+)', metrics)
+    assert len(dict(samples)) == len(OwnProblemKind) + len(ProblemKind)
+    counts = {kind.upper(): float(count) for kind, count in samples if float(count)}
+    return counts, html.unescape(page), state.summary()
+
+
+@pytest.mark.parametrize("kind", OwnProblemKind)
+def test_each_of_rotators_own_problems_is_in_every_view(kind):
+    for state, expected_status in ROWS[kind]:
+        counts, page, status = view(**state)
+        assert counts == {kind.name: 1}
+        assert CAUSE in page
+        assert expected_status in status
+
+
+@pytest.mark.parametrize("kind", ProblemKind)
+def test_each_problem_of_the_account_is_counted_whatever_its_other_views(kind):
+    problem = AccountProblem(kind, CAUSE, key=IssuedKey("f" * 64, "notebook", disabled=False))
+    counts, page, status = view(
+        monitor_reports={"sample": AccountReport((problem,) * 2)},
+        account_spending=spending_state()["account_spending"],
+    )
+    assert counts == {kind.name: 2}
+    assert (CAUSE in page) == (View.PAGE in kind.views)
+    assert (kind.title in status) == (View.SYSTEMD in kind.views)
