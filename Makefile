@@ -118,7 +118,7 @@ chaos: tools  ## kill the daemon for MINUTES beside a real Vault; MODE=raft, rel
 test-operator-workload: tools  ## simulate operators beside a daemon with its defaults and a real Vault, for MINUTES
 	$(BIN)/python -m tests.chaos.operator_workload $(MINUTES) $(SEED)
 
-test-price-changes: tools  ## change the prices of plans for CUSTOMERS (5000), beside release 2 and a real Vault
+test-price-changes: tools  ## change the prices of plans for CUSTOMERS (5000), beside the previous release and a real Vault
 	$(BIN)/python -m tests.e2e.new_prices $(CUSTOMERS)
 
 test-scheduled-changes: tools  ## apply scheduled changes to CHANGES (1000) of CUSTOMERS (5000) at one midnight, beside a real Vault

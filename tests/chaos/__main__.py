@@ -9,11 +9,11 @@ import tempfile
 from pathlib import Path
 
 from tests.chaos.run import ChaosOptions, run_chaos
-from tests.compatibility.history import COMMITS, HistoryMissingError, Release, unpack
+from tests.compatibility.history import PREVIOUS, HistoryMissingError, unpack
 from tests.support.programs import find_program
 
 MODES = ("single", "raft", "releases", "embedded")
-"""One Vault node, a Raft cluster, earlier releases alongside this one, or the embedded store."""
+"""One Vault node, a Raft cluster, the previous release beside this one, or the embedded store."""
 
 
 def main(arguments: list[str]) -> int:
@@ -31,19 +31,13 @@ def main(arguments: list[str]) -> int:
     vault = find_program("vault")
     if mode != "releases":
         return run(ChaosOptions(seconds=minutes * 60, seed=seed, raft=mode == "raft"), vault)
-    exit_code = 0
-    for number in COMMITS:
-        print(f"\nrelease {number}", flush=True)
-        with tempfile.TemporaryDirectory() as folder:
-            try:
-                release = Release(number, unpack(number, Path(folder)))
-            except HistoryMissingError as error:
-                print(error)
-                return 2
-            exit_code |= run(
-                ChaosOptions(minutes * 60 / len(COMMITS), seed, release=release), vault
-            )
-    return exit_code
+    with tempfile.TemporaryDirectory() as folder:
+        try:
+            release = unpack(PREVIOUS, Path(folder))
+        except HistoryMissingError as error:
+            print(error)
+            return 2
+        return run(ChaosOptions(minutes * 60, seed, release=release), vault)
 
 
 def run(options: ChaosOptions, vault: Path | None) -> int:

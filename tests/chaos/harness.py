@@ -17,7 +17,6 @@ from tests.chaos.applications import Application
 from tests.chaos.consumers import ConsumerOptions, Consumers
 from tests.chaos.embedded import STORE_FOLDER, EmbeddedInstallation
 from tests.chaos.tcp_proxy import TcpProxy
-from tests.compatibility.history import Release
 from tests.e2e.harness import (
     FIELD,
     Installation,
@@ -59,7 +58,7 @@ CACHE_FOR = 1.0
 """Seconds for which consumers cache a key, which is well within the grace period."""
 
 CUSTOMERS = tuple(f"customers/regular-{number}" for number in range(4))
-"""Permanent customers. They exist only in runs with an earlier release."""
+"""Permanent customers. They exist only in runs with the previous release."""
 
 GUESTS = tuple(f"customers/guest-{number}" for number in range(12))
 """Customers who are added and ended during the run. No consumer uses their keys."""
@@ -148,7 +147,7 @@ class Testbed:
         vault_link: the TCP proxy between rotator and Vault, which can be cut.
         recorders: the interceptor of each service's HTTP proxy.
         hosts: the same installation on three machines. On `shared`, several processes write one
-            audit file, while `a` and `b` each have their own. An earlier release runs on `b`.
+            audit file, while `a` and `b` each have their own. The previous release runs on `b`.
         applications: those that have their own file. They exist only on the embedded store.
         imported_keys: the hashes of the keys that these applications had before rotator.
         consumers, watcher: these run once `start_consumers` has been called.
@@ -162,13 +161,12 @@ class Testbed:
         nodes: int,
         targets: int,
         seed: int,
-        release: Release | None = None,
+        release: Path | None = None,
     ) -> None:
         self.folder = folder
         self.targets = tuple(f"target-{number:02}" for number in range(targets))
         self._release = release
-        self._customers = release is not None and release.knows_customers
-        self.targets += CUSTOMERS if self._customers else ()
+        self.targets += CUSTOMERS if release is not None else ()
         self._seed = seed
         self._stack = ExitStack()
         self.store = folder / STORE_FOLDER if vault is None else None
@@ -211,8 +209,7 @@ class Testbed:
             installation.auth, installation.environment = shared.auth, dict(shared.environment)
             installation.configure()
         if self._release is not None:
-            self.hosts["b"].environment["PYTHONPATH"] = str(self._release.files)
-        if self._customers:
+            self.hosts["b"].environment["PYTHONPATH"] = str(self._release)
             names = [name.removeprefix("customers/") for name in CUSTOMERS]
             shared.write("chaos/customers", {name: {} for name in names})
         for target in self.targets:
@@ -264,12 +261,6 @@ class Testbed:
         )
         if self._release is None:
             return installation
-        if not self._customers:
-            return replace(
-                installation,
-                daemon=DAEMON | {"claim_timeout": '"20s"', "lease": '"2s"'},
-                timeout="5s",
-            )
         return replace(
             installation,
             targets=(*self.targets, *GUESTS),

@@ -1,4 +1,4 @@
-"""Actors that run this version and an earlier release on one state, concurrently or in turns."""
+"""Actors that run this version and the previous release concurrently on one state."""
 
 from __future__ import annotations
 
@@ -49,24 +49,6 @@ class ConcurrentReleases(Killer):
         self.count["stops"] += 1
         if result.code != 0:
             self.problems.append(f"a daemon exited with {result.code}: {result.err[-1000:]}")
-
-
-class AlternatingReleases(ConcurrentReleases):
-    """Runs the earlier release and this version in turns.
-
-    This is for release 1, which stops working while a newer release runs.
-    """
-
-    seed_label = "successors"
-
-    def act(self) -> None:
-        stop_methods = cycle((self._kill, self._stop))
-        for name in cycle(("b", "a")):
-            daemon = self._testbed.hosts[name].start("run")
-            stopping = self._stop_event.wait(self._random.uniform(15, 30))
-            next(stop_methods)(daemon)
-            if stopping:
-                return
 
 
 class MixedReleaseOperator(Operator):

@@ -12,8 +12,7 @@ from pathlib import Path
 from tests.chaos import invariants
 from tests.chaos.faults import Actor, FaultInjector, Killer, Operator, SecondKiller
 from tests.chaos.harness import Testbed
-from tests.chaos.releases import AlternatingReleases, ConcurrentReleases, MixedReleaseOperator
-from tests.compatibility.history import Release
+from tests.chaos.releases import ConcurrentReleases, MixedReleaseOperator
 from tests.e2e.harness import eventually
 
 MAX_EXTENSION = 10
@@ -31,7 +30,7 @@ class ChaosOptions:
         seconds: the minimum duration of the faults. They continue until `minimum_counts` is met.
         seed: determines which faults are injected, and when.
         raft: whether Vault has three nodes whose leader is killed, or one node that is restarted.
-        release: an earlier release that runs concurrently or in turns with this version. No faults
+        release: the source of the previous release, to run it beside this version. No faults
             are injected into the services in that case.
         embedded: whether to use the embedded store instead of Vault, with two daemons at a time.
             Some applications then have their own file and a restart hook.
@@ -41,7 +40,7 @@ class ChaosOptions:
     seconds: float
     seed: int
     raft: bool = False
-    release: Release | None = None
+    release: Path | None = None
     embedded: bool = False
     targets: int = 14
 
@@ -60,9 +59,7 @@ class ChaosOptions:
                 "leaders killed" if self.raft else "Vault killed": 2 * minutes,
             }
         else:
-            disturbed = {"kills": minutes / 2}
-            if self.release.knows_customers:
-                disturbed["commands for customers"] = minutes / 2
+            disturbed = {"kills": minutes / 2, "commands for customers": minutes / 2}
         return disturbed | {
             "rotations": 4 * minutes,
             "commands that succeeded": minutes,
@@ -182,12 +179,9 @@ def _run_actors(
 def _actors(testbed: Testbed, options: ChaosOptions, stop: threading.Event) -> tuple[Actor, ...]:
     """Return the actor that runs daemons, the operator, and the other actors if there are any."""
     if options.release is not None:
-        if options.release.knows_customers:
-            return ConcurrentReleases(testbed, options.seed, stop), MixedReleaseOperator(
-                testbed, options.seed, stop
-            )
-        return AlternatingReleases(testbed, options.seed, stop), Operator(
-            testbed, options.seed, stop
+        return (
+            ConcurrentReleases(testbed, options.seed, stop),
+            MixedReleaseOperator(testbed, options.seed, stop),
         )
     return (
         Killer(testbed, options.seed, stop),

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.run import IDLE_WITHIN, MAX_EXTENSION, ChaosOptions, run_chaos
-from tests.compatibility.history import Release, side_by_side
+from tests.compatibility.history import PREVIOUS
 from tests.support.tiers import FULL
 
 SECONDS = 40.0 if FULL else 20.0
@@ -56,12 +56,11 @@ def test_no_call_fails_and_no_key_is_orphaned_when_two_daemons_share_the_embedde
     assert outcome.stats["keys left"] == 0
 
 
-@pytest.mark.parametrize("number", side_by_side())
 @pytest.mark.full
-def test_no_call_fails_and_no_target_stalls_while_an_earlier_release_runs_too(
-    vault_binary: Path, tmp_path: Path, released: Callable[[int], Path], number: int
+def test_no_call_fails_and_no_target_stalls_while_the_previous_release_runs_too(
+    vault_binary: Path, tmp_path: Path, released: Callable[[int], Path]
 ) -> None:
-    options = ChaosOptions(SECONDS, RELEASES_SEED, release=Release(number, released(number)))
+    options = ChaosOptions(SECONDS, RELEASES_SEED, release=released(PREVIOUS))
     outcome = run_chaos(options, vault_binary, tmp_path / "evidence", print)
     print(outcome.table())
     assert outcome.problems == [], f"make chaos MINUTES=1 MODE=releases SEED={RELEASES_SEED}"

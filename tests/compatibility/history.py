@@ -7,7 +7,7 @@ import subprocess
 import zipfile
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
@@ -28,6 +28,7 @@ COMMITS = {
 """The last commit of each release."""
 
 PREVIOUS = max(COMMITS)
+"""The only release that must work after a downgrade, or beside this version."""
 
 
 def side_by_side(releases: Iterable[int] = COMMITS) -> list[Any]:
@@ -36,17 +37,6 @@ def side_by_side(releases: Iterable[int] = COMMITS) -> list[Any]:
         pytest.param(release, marks=() if release == PREVIOUS else pytest.mark.full)
         for release in releases
     ]
-
-
-class Release(NamedTuple):
-    """An earlier release, with the directory of its extracted source."""
-
-    number: int
-    files: Path
-
-    @property
-    def knows_customers(self) -> bool:
-        return self.number > 1
 
 
 class HistoryMissingError(Exception):

@@ -1,43 +1,35 @@
-"""Earlier releases can take over in the middle of a failed delivery."""
+"""A failed delivery is finished after an upgrade or a downgrade."""
 
 from __future__ import annotations
 
 import pytest
 
+from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
 from tests.support.application import NAME, Application
 
 
 @pytest.mark.slow
-def test_the_release_before_files_rotates_in_the_middle_of_a_failed_delivery(embedded, released):
-    app = Application(embedded)
-    app.configure(app.hook("build"), app.hook("push", push=True))
-    app.set_failing("push")
-    app.run("rotate", NAME, code=3)
-    undelivered = embedded.value()
-
-    embedded.write()
-    earlier = Program(embedded, released(5))
-    for command in (f"rotate {NAME}", "run --once", "history"):
-        earlier.do(command)
-    assert embedded.value() != undelivered
-    assert all(map(embedded.works, (app.first, undelivered, embedded.value())))
+def test_an_upgrade_from_a_release_with_other_hook_ids_repeats_every_hook(embedded, released):
+    hooks = hand_over(embedded, Program(embedded, released(6)), Program(embedded))
+    assert hooks == ["build", "restart", "announce"]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_upgrade", [True, False], ids=["upgrade", "downgrade"])
-def test_a_pending_delivery_is_finished_by_a_release_with_other_hook_ids(
-    embedded, released, is_upgrade
-):
+def test_the_previous_release_continues_with_the_hook_that_failed(embedded, released):
+    hooks = hand_over(embedded, Program(embedded), Program(embedded, released(PREVIOUS)))
+    assert hooks == ["restart", "announce"]
+
+
+def hand_over(embedded, before, after):
+    """Let a delivery fail in `before`, and return the hooks that `after` runs to finish it."""
     app = Application(embedded)
     app.configure(app.hook("build"), app.hook("restart", "cp .env loaded"), app.hook("announce"))
-    programs = [Program(embedded, released(6)), Program(embedded)]
-    before, after = programs if is_upgrade else reversed(programs)
     app.set_failing("restart")
     assert before.run("rotate", NAME).returncode == 3
     assert app.take_log() == ["build", "restart"]
 
     app.set_failing("restart", fails=False)
     after.do(f"release {NAME}")  # ends the backoff, but unlike `deliver` keeps the progress
-    assert app.take_log() == ["build", "restart", "announce"]
     assert app.key(app.folder / "loaded") == embedded.value() != app.first
+    return app.take_log()

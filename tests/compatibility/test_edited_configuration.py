@@ -1,9 +1,10 @@
-"""0.6.0 rotates every target of a configuration that `add` and `remove` have edited."""
+"""The previous release rotates every target of a configuration that `add` and `remove` edited."""
 
 from __future__ import annotations
 
 import pytest
 
+from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
 
 
@@ -25,7 +26,7 @@ def test_the_previous_release_rotates_after_a_move_new_settings_and_a_removal(em
     run("remove", "blog")
     other = embedded.value("app")
 
-    Program(embedded, released(6)).do("rotate --all --yes")
+    Program(embedded, released(PREVIOUS)).do("rotate --all --yes")
 
     assert embedded.value("app") != other
     assert (moved / "loaded").read_text() != keys["shop"]

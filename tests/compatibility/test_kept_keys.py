@@ -1,4 +1,4 @@
-"""0.7.0 works with what `remove` stores about a removed file and about kept keys."""
+"""The previous release works with what `remove` stores about a removed file and about kept keys."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from rotator.engine.storage.delivery_records import read_delivery_record
 from rotator.sandbox.openrouter import key_hash
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.wiring.mode import Mode
+from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
 
 
@@ -27,7 +28,7 @@ def test_the_previous_release_runs_after_a_removal_and_can_revoke_the_kept_keys(
     run("hold", "shop", "--reason", "not restarted yet")
     for file in (blog, shop):
         run("remove", file, "--yes")
-    previous = Program(embedded, released(7))
+    previous = Program(embedded, released(PREVIOUS))
 
     previous.do("run --once")
     assert embedded.works(key)

@@ -5,7 +5,10 @@ from datetime import timedelta
 import httpx
 import pytest
 
+from rotator.core.ledger.activity_reads import ActivityTime
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
+from tests.compatibility.history import PREVIOUS
+from tests.compatibility.stages import Program
 from tests.support.application import NAME, POLICY
 from tests.unit.core.builders import ledger
 
@@ -30,6 +33,28 @@ def test_a_key_s_whole_life_keeps_the_other_extensions(stand, advance_clock, add
         document = vault.get(url).json()["data"]["data"]
     assert stand.issued()[first]["deleted"]
     assert document["extensions"] == added.get("extensions", {}) | {"schedule": "every"}
+
+
+def test_the_previous_release_preserves_the_schedule_and_the_times_of_failed_reads(stand, released):
+    vault = stand.sandbox.vault
+    path = f"rotator/targets/{NAME}"
+    stand.write([NAME], policy=POLICY)
+    assert stand.call("run", "--once").exit_code == 0
+    old = stand.served()
+    assert stand.call("rotate", NAME).exit_code == 0
+    stand.write([NAME], policy='cron = "0 12 29 2 *"')
+    assert stand.call("run", "--once").exit_code == 0
+    before = vault.read(path)["data"]
+    assert before["extensions"].keys() == {"schedule", "schedule_changed_at"}
+    times = {name.value: {old: stand.times().timestamp()} for name in ActivityTime}
+    extensions = before["extensions"] | times
+    vault.write(path, before | {"extensions": extensions})
+
+    Program(stand, released(PREVIOUS)).do(f"rotate {NAME}")
+
+    after = vault.read(path)["data"]
+    assert after["served"]["hash"] != before["served"]["hash"]
+    assert after["extensions"] == extensions
 
 
 def test_extensions_that_are_not_an_object_are_damage():

@@ -1,4 +1,4 @@
-"""0.6.0 works beside the records of `max_age`, and reads the audit events of `keys limit`."""
+"""The previous release reads the records of `max_age`, and the audit events of `keys limit`."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from datetime import timedelta
 
 import pytest
 
+from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
 
 
 @pytest.mark.slow
-def test_the_release_before_the_records_works_on_the_same_store(embedded, released):
+def test_the_previous_release_works_on_the_same_store(embedded, released):
     embedded.write(policy='every = "30d"\nmax_age = "90d"')
     embedded.times.shift -= timedelta(days=400)
     old_key = embedded.make_key()
@@ -22,7 +23,10 @@ def test_the_release_before_the_records_works_on_the_same_store(embedded, releas
     assert embedded.call("keys", "limit", notebook, "5").exit_code == 0
     assert "spend/max-age-" in embedded.audit.read_text()
 
-    earlier = Program(embedded, released(6))
-    earlier.do("run --once")
-    earlier.do("history", "audit verify")
+    previous = Program(embedded, released(PREVIOUS))
+    for program in (Program(embedded), previous):
+        result = program.run("run", "--once")
+        assert result.returncode == 3, result.stderr
+        assert "billing-api: overdue, nothing done" in result.stdout
+    previous.do("history", "audit verify")
     assert embedded.value() == old_key

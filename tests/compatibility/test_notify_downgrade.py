@@ -1,4 +1,4 @@
-"""0.6.0 runs what `notify add` and `service install --ping` wrote, once `notify.ping` is removed."""
+"""The previous release runs what `notify add` and `service install --ping` wrote."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import shlex
 
 import pytest
 
-from rotator.config.toml_edit import remove_value
+from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
 from tests.support.application import NAME
 from tests.support.loopback import Receiver
@@ -14,7 +14,7 @@ from tests.support.schedulers import FakeMachine
 
 
 @pytest.mark.slow
-def test_the_release_before_pings_rotates_and_notifies(embedded, released, tmp_path) -> None:
+def test_the_previous_release_rotates_notifies_and_pings(embedded, released, tmp_path) -> None:
     embedded.write(more='[[hook]]\non = "published"\ncall = ["/bin/sh", "-c", ":"]\n')
     with Receiver() as receiver:
         with pytest.MonkeyPatch.context() as patch:
@@ -28,11 +28,10 @@ def test_the_release_before_pings_rotates_and_notifies(embedded, released, tmp_p
         first = embedded.value()
         receiver.messages.clear()
 
-        embedded.path.write_text(remove_value(embedded.path.read_text(), ("notify", "ping")))
         words = shlex.split(machine.crontab.decode(), comments=True)
         scheduled = " ".join(words[words.index("--config") + 2 : words.index(">/dev/null")])
-        Program(embedded, released(6)).do(f"rotate {NAME}", "notify test")
-        Program(embedded, released(6)).do(scheduled)
-    assert [message.method for message in receiver.messages] == ["POST"]
+        Program(embedded, released(PREVIOUS)).do(f"rotate {NAME}", "notify test")
+        Program(embedded, released(PREVIOUS)).do(scheduled)
+    assert [message.method for message in receiver.messages] == ["POST", "GET"]
     assert embedded.value() != first
     assert all(map(embedded.works, (first, embedded.value())))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
 from tests.support.policies import EMERGENCY, TAGS, adopt, newest, output
 from tests.support.stand import Stand
@@ -33,16 +34,17 @@ def test_release_4_replaces_a_leaked_key_and_this_version_restores_its_policy(
 
 
 @pytest.mark.slow
-def test_release_5_rotates_a_target_with_a_note_about_a_restriction(stand, released):
+def test_the_previous_release_rotates_a_target_with_a_note_about_a_restriction(stand, released):
     account, first = stand.sandbox.account, adopt(stand)
     account.opt_out(account.add_policy("budget", default=True), first)
     output(stand, *EMERGENCY)
     output(stand, "status", code=3)
     second = stand.served("app")
 
-    earlier = Program(stand, released(5))
-    for command in ("rotate app", "run --once", "history"):
-        earlier.do(command)
+    previous = Program(stand, released(PREVIOUS))
+    previous.do("rotate app")
+    assert "`rotator release app`" in " ".join(previous.run("status").stdout.split())
+    previous.do("history")
 
     assert stand.served("app") != second
     assert account.works(stand.served("app"))

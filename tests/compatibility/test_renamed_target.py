@@ -1,23 +1,22 @@
-"""0.7.0 works with the ledgers that a rename leaves, and its own renames stay as they are."""
+"""The previous release works with the ledgers of a rename, and 0.7.0's renames stay as they are."""
 
 from __future__ import annotations
 
 import pytest
 
+from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
 from tests.support.application import NAME, Application
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def app(embedded):
-    """A held target with an imported old key and one that rotator created."""
-    app = Application(embedded)
+def set_up(program):
+    """Let a program leave a held target with an imported old key and one that rotator created."""
+    app = Application(program.stand)
     app.configure(app.hook("restart", target="*"))
-    app.run("rotate", NAME)
-    app.run("rotate", NAME)
-    app.run("hold", NAME, "--why", "maintenance")
+    for command in (f"rotate {NAME}", f"rotate {NAME}", f"hold {NAME} --why maintenance"):
+        program.do(command)
     app.take_log()
     return app
 
@@ -27,8 +26,9 @@ def rename(app, old, new):
     config.write_text(config.read_text().replace(f'name = "{old}"', f'name = "{new}"'))
 
 
-def test_the_previous_release_keeps_the_hold_under_either_name(app, released):
-    previous = Program(app.stand, released(7))
+def test_the_previous_release_keeps_the_hold_under_either_name(embedded, released):
+    app = set_up(Program(embedded))
+    previous = Program(app.stand, released(PREVIOUS))
     key = app.key()
     rename(app, NAME, "web")
     app.run("run", "--once")
@@ -41,9 +41,11 @@ def test_the_previous_release_keeps_the_hold_under_either_name(app, released):
     assert app.stand.works(app.first)
 
 
-def test_an_earlier_rename_inherits_nothing_but_an_emergency_finds_its_old_keys(app, released):
+def test_an_earlier_rename_inherits_nothing_but_an_emergency_finds_its_old_keys(embedded, released):
+    earlier = Program(embedded, released(7))
+    app = set_up(earlier)
     rename(app, NAME, "web")
-    Program(app.stand, released(7)).do("run --once")
+    earlier.do("run --once")
     app.run("run", "--once")
     (target,) = app.stand.document("status", "web")["targets"]
     assert (target["state"], target["retiring"]) == ("ok", [])

@@ -1,4 +1,4 @@
-"""A stale customer list is written back, after or while an earlier release manages the group."""
+"""A stale customer list is written back, after an earlier release has managed the group."""
 
 from __future__ import annotations
 
@@ -43,21 +43,3 @@ def test_a_list_counts_as_stale_only_after_this_version_has_seen_two_changes(
     vault.write("customers", FIRST)
     assert "outdated copy" in today.run("run", "--once").stderr
     assert disabled_customers(stand) == {"acme", "beta"}
-
-
-@pytest.mark.parametrize("release", [2, 3])
-def test_a_change_by_an_earlier_release_does_not_make_a_list_stale(
-    stand: Stand, released: Released, release: int
-) -> None:
-    stand.write([], more=GROUP)
-    earlier, today, vault = Program(stand, released(release)), Program(stand), stand.sandbox.vault
-    vault.write("customers", FIRST)
-    today.do("run --once")
-    for change in CHANGES:
-        today.do(change)
-    today.do("run --once")  # records that the list agrees with the operator's suspension of acme
-    earlier.do("member suspend gamma")
-    assert disabled_customers(stand) == set(FIRST)
-    vault.write("customers", {**FIRST, "gamma": {"state": "suspended"}})
-    today.do("run --once")
-    assert disabled_customers(stand) == {"gamma"}

@@ -66,18 +66,17 @@ def objects(value: Any, path: str = "") -> Iterator[tuple[str, ...]]:
 KNOWN_TO_RELEASE_2 = {
     node for ledger in documents("2", "targets/").values() for node in objects(ledger)
 }
-"""Release 2 rejects a ledger if any of its objects has an extra or a missing field."""
+"""Later fields are omitted while they have their default, because a release rejects unknown fields."""
 
 
 @pytest.mark.parametrize("file", LEDGERS)
-def test_a_ledger_can_be_changed_and_release_2_can_still_read_it(file: str) -> None:
+def test_a_ledger_can_be_changed_without_gaining_a_field(file: str) -> None:
     hold = Hold(Reason.HELD, "lunch", "alice@ops1", datetime(2027, 1, 1, tzinfo=UTC))
     changed = replace(decode_ledger(LEDGERS[file]), hold=hold)
     written = encode_ledger(changed)
     assert decode_ledger(written) == changed
     for key in (written["served"], *written["retiring"]):
-        # Only keys from release 1 have `limit_kept`. Release 2 can read the ledger again once those
-        # keys are gone.
+        # Only keys from release 1 have `limit_kept`.
         assert key is None or key.pop("limit_kept", False) is file.startswith("1/")
     assert set(objects(written)) - KNOWN_TO_RELEASE_2 == set()
     assert written["schema"] == 2

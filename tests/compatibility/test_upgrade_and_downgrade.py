@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import COMMITS, PREVIOUS, HistoryMissingError, side_by_side, unpack
+from tests.compatibility.history import PREVIOUS, HistoryMissingError, side_by_side, unpack
 from tests.compatibility.stages import FIRST, QUICK, STAGES, TARGETS, Program, UpgradeScenario
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, eventually
@@ -44,12 +44,11 @@ def test_an_upgrade_finishes_every_stage_without_a_failed_application_call(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", side_by_side(set(COMMITS) - {1}))
 @pytest.mark.full
 def test_a_downgrade_finishes_every_stage_without_a_failed_application_call(
-    stand: Stand, released: Released, release: int
+    stand: Stand, released: Released
 ) -> None:
-    hand_over(stand, Program(stand), Program(stand, released(release)), from_release_1=False)
+    hand_over(stand, Program(stand), Program(stand, released(PREVIOUS)), from_release_1=False)
 
 
 def hand_over(stand: Stand, before: Program, after: Program, *, from_release_1: bool) -> None:
@@ -99,7 +98,7 @@ def hand_over(stand: Stand, before: Program, after: Program, *, from_release_1: 
 
 
 @pytest.mark.full
-def test_release_2_reports_and_skips_a_ledger_with_an_unknown_field_and_rotates_the_rest(
+def test_the_previous_release_skips_a_ledger_with_an_unknown_field_and_rotates_the_rest(
     stand: Stand, released: Released
 ) -> None:
     stand.write(("newer", "other"))
@@ -108,7 +107,7 @@ def test_release_2_reports_and_skips_a_ledger_with_an_unknown_field_and_rotates_
     newer = ledgers()["newer"] | {"something": "new"}
     stand.sandbox.vault.write("rotator/targets/newer", newer)
     before = stand.served("newer"), stand.served("other")
-    result = Program(stand, released(2)).run("rotate", "--all", "--json")
+    result = Program(stand, released(PREVIOUS)).run("rotate", "--all", "--json")
     results = {target["name"]: target["result"] for target in json.loads(result.stdout)["targets"]}
     assert results == {"newer": "attention", "other": "rotated"}
     assert ledgers()["newer"] == newer

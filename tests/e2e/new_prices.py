@@ -1,8 +1,9 @@
-"""``python -m tests.e2e.new_prices CUSTOMERS``: change the plans' limits while release 2 runs.
+"""``python -m tests.e2e.new_prices CUSTOMERS``: change the plans' limits beside the previous release.
 
 Customers on four plans have their keys in a real Vault. A daemon of the current version knows the
-plans. A daemon of release 2 manages the same customers but knows no plans, as in a rolling update.
-Then the plans' limits change. A proxy for each daemon records the limits that it sets.
+plans. A daemon of the previous release manages the same customers, but its configuration has no
+plans yet, as in a rolling update. Then the plans' limits change. A proxy for each daemon records
+the limits that it sets.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import Any, Self
 
 from rotator.core.keys.marker import parse_marker
 from rotator.sandbox.server import Sandbox
-from tests.compatibility.history import HistoryMissingError, unpack
+from tests.compatibility.history import PREVIOUS, HistoryMissingError, unpack
 from tests.e2e.harness import CommandResult, JsonClient, RotatorProcess, eventually
 from tests.e2e.proxy import Forward, Proxy, Request, Response
 from tests.support.paths import ROOT
@@ -32,7 +33,7 @@ from tests.support.stand import ORGANIZATION_ID
 
 PLANS = {"free": 5.0, "starter": 20.0, "pro": 50.0, "team": 200.0}
 GROUP_LIMIT = 20.0
-"""The limit that release 2 would give to every customer whose plan it does not know."""
+"""The limit that the previous release would give to every customer whose plan it does not know."""
 
 RAISED_LIMIT, LOWERED_LIMIT, HALVED_LIMIT = 60.0, 15.0, 100.0
 """The new limits of `pro`, `starter` and `team`."""
@@ -240,15 +241,15 @@ class PlanLimitScenario:
         self.problems: list[str] = []
         self.limits = dict(PLANS)
         self.stale_until: dict[str, int] = {}
-        """By plan, the last key listing at which release 2 may still use the old limit."""
+        """By plan, the last key listing at which the previous release may still use the old limit."""
         self.current = Program(shop, "today", ROOT)
-        self.release_2 = Program(shop, "release 2", release)
+        self.previous = Program(shop, "previous", release)
 
     def run(self) -> None:
         shop, options = self.shop, self.shop.options
         self.plans = shop.sign_up()
         self.current.configure(self.limits)
-        self.release_2.configure({})
+        self.previous.configure({})
         started = time.monotonic()
         self.daemon = self.current.start("run")
         eventually(
@@ -256,14 +257,14 @@ class PlanLimitScenario:
         )
         self.log_duration("first keys", len(self.plans), time.monotonic() - started)
         self.spend()
-        self.start_release_2()
+        self.start_previous()
         self.raise_limit()
         self.lower_limit_for_few()
         self.lower_limit_for_many()
         self.current.wait_for_listing()
-        self.release_2.wait_for_listing()
+        self.previous.wait_for_listing()
         self.check_final_state()
-        for daemon in (self.daemon, self.release_2_daemon):
+        for daemon in (self.daemon, self.previous_daemon):
             result = daemon.stop(options.timeout)
             if result.code != 0:
                 self.problems.append(f"a daemon exited with {result.code}: {result.err[-1000:]}")
@@ -292,20 +293,22 @@ class PlanLimitScenario:
             for name in names:
                 account.spend(keys[name]["hash"], usd)
 
-    def start_release_2(self) -> None:
-        """Start release 2 next to the current daemon, and let it change customers, too.
+    def start_previous(self) -> None:
+        """Start the previous release next to the current daemon, and let it change customers, too.
 
-        A customer who signs up meanwhile gets a key, although release 2 does not know the plan.
+        A customer who signs up meanwhile gets a key, although that daemon does not know the plan.
         """
         started = time.monotonic()
-        self.release_2_daemon = self.release_2.start("run")
-        self.release_2.wait_for_listing()
-        written = self.release_2.rosters_written()
+        self.previous_daemon = self.previous.start("run")
+        self.previous.wait_for_listing()
+        written = self.previous.rosters_written()
         self.suspended = self.customers_on("free")[0]
         for arguments in (("add", "late"), ("suspend", self.suspended)):
-            result = self.release_2.run("member", *arguments)
+            result = self.previous.run("customer", *arguments)
             if result.code != 0:
-                self.problems.append(f"release 2: member {arguments}: {result.out}{result.err}")
+                self.problems.append(
+                    f"the previous release: customer {arguments}: {result.out}{result.err}"
+                )
         self.shop.change({"new": {"plan": "pro"}})
         self.plans["new"] = "pro"
         keys = self.shop.keys
@@ -316,8 +319,8 @@ class PlanLimitScenario:
             pause=0.5,
         )
         self.log(
-            f"release 2 is running after {time.monotonic() - started:.0f} s, "
-            f"and wrote the roster {self.release_2.rosters_written() - written} times"
+            f"the previous release is running after {time.monotonic() - started:.0f} s, "
+            f"and wrote the roster {self.previous.rosters_written() - written} times"
         )
 
     def change_limit(self, plan: str, limit: float) -> float:
@@ -338,8 +341,8 @@ class PlanLimitScenario:
     def wait_for_limit(self, plan: str, started: float, step: str) -> None:
         """Wait until every key on a plan has the plan's limit."""
         within = self.shop.options.timeout
-        # Release 2 reads the roster once a heartbeat, so its next listing can come first.
-        self.stale_until[plan] = self.release_2.recorder.listings + 1
+        # The other daemon reads the roster once a heartbeat, so its next listing can come first.
+        self.stale_until[plan] = self.previous.recorder.listings + 1
         try:
             eventually(lambda: not self.customers_with_wrong_limit(plan), step, within, pause=1)
         except AssertionError:
@@ -396,9 +399,8 @@ class PlanLimitScenario:
         ]
         if disabled:
             self.problems.append(f"{len(disabled)} keys are disabled: {disabled[:5]}")
-        logs = self.daemon.err + self.release_2_daemon.err
-        # Either daemon may warn, and release 2 writes a space before the percent sign.
-        warned = set(re.findall(r"target customers/(\S+) has spent 100 ?%", logs))
+        logs = self.daemon.err + self.previous_daemon.err
+        warned = set(re.findall(r"target customers/(\S+) has spent 100%", logs))
         blocked = {name for name, key in keys.items() if key["limit_remaining"] <= 0}
         if silent := blocked - {self.suspended} - warned:
             self.problems.append(f"{len(silent)} are blocked without a warning: {min(silent)}")
@@ -409,7 +411,7 @@ class PlanLimitScenario:
             plan = self.plans.get(names.get(change.key, ""), "")
             limit_changed = self.limits.get(plan) != PLANS.get(plan)
             may_be_stale = (
-                change.by == self.release_2.recorder.name
+                change.by == self.previous.recorder.name
                 and change.listings <= self.stale_until.get(plan, 0)
             )
             reverted[change.by] += (
@@ -463,7 +465,7 @@ def main(arguments: list[str]) -> int:
     options = RunOptions(int(arguments[0]) if arguments else 5000)
     return run_with_vault(
         lambda vault, folder, log: run_plan_limit_scenario(
-            options, vault, unpack(2, folder), folder, log
+            options, vault, unpack(PREVIOUS, folder), folder, log
         ),
         "every key has its plan's limit",
     )
