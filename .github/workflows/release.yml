@@ -13,8 +13,23 @@ jobs:
     permissions:
       contents: read
 
+  # A pushed image cannot be taken back, so a trial build comes first. This job cannot sign or publish,
+  # because twine's dependencies are not locked.
+  check:
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
+        with:
+          persist-credentials: false
+      - name: Build and check the Python packages and the chart
+        run: |
+          make dist IMAGE=registry.example.com/rotator:trial
+          .ci/check-dist
+
   publish:
-    needs: test
+    needs: [test, check]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -76,7 +91,7 @@ jobs:
       - name: Publish the chart
         run: helm push dist/*.tgz "oci://$REGISTRY/charts"
       - name: Publish the Python package
-        uses: pypa/gh-action-pypi-publish@ed0c53931b1dc9bd32cbe73a98c7f6766f8a527e # v1.13.0
+        uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
         with:
           packages-dir: dist/python
       - name: Publish the release's page

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -32,6 +33,17 @@ def test_each_action_is_pinned_to_a_commit() -> None:
             for step in job.get("steps", []):
                 _, _, pinned = step.get("uses", f"@{'0' * 40}").partition("@")
                 assert len(pinned) == 40, step
+
+
+def test_nothing_is_published_before_a_check_with_the_tools_of_the_pinned_upload_action() -> None:
+    workflow = (ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8")
+    jobs = yaml.safe_load(workflow)["jobs"]
+    assert "check" in jobs["publish"]["needs"]
+    assert ".ci/check-dist" in jobs["check"]["steps"][-1]["run"]
+    (version,) = re.findall(r"gh-action-pypi-publish@\w+ # (\S+)", workflow)
+    assert f"gh-action-pypi-publish {version}," in (ROOT / ".ci/check-dist").read_text(), (
+        "copy the versions of twine and packaging from the action's requirements/runtime.txt"
+    )
 
 
 @pytest.fixture
@@ -107,3 +119,7 @@ def test_make_dist_builds_the_wheel_chart_and_notes_of_a_tagged_version(checkout
     ).stdout
     assert "version: 9.8.7" in chart
     assert f"image: {IMAGE}" in chart
+
+    checked = run_program(["env", f"PATH={variables['PATH']}", ".ci/check-dist"], cwd=checkout)
+    assert checked.stdout.count("PASSED") == 2
+    assert "0 chart(s) failed" in checked.stdout
