@@ -20,7 +20,7 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools test-tools demo test test-slow test-deployment test-full drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs transcripts pictures format lock dist release clean
+.PHONY: help venv tools test-tools demo test test-slow test-deployment test-full test-new-vault drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs transcripts pictures format lock dist release clean
 
 help:  ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -83,6 +83,12 @@ test-deployment: tools  ## test Docker, Kubernetes, systemd and the status page 
 
 test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
 	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
+
+VAULT_TESTS := tests/contract/test_vault_stores.py tests/integration/adapters/vault \
+	tests/integration/cli/vault tests/integration/cli/vault_policy tests/e2e/test_first_day.py
+
+test-new-vault:  ## test the Vault adapter, the policies and a whole rotation with Vault 2.0
+	ROTATOR_TEST_VAULT=2.0 $(MAKE) test-full ARGS="$(VAULT_TESTS)"
 
 # Its own virtual environment, created again for each run, so that .venv keeps the locked versions.
 DRIFT := build/drift

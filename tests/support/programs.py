@@ -17,6 +17,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 VAULT_VERSION = "1.21"
+REQUESTED_VAULT = os.environ.get("ROTATOR_TEST_VAULT")
+"""A version to test instead of `VAULT_VERSION`, and instead of any Vault on `PATH`."""
+
 KUBERNETES_VERSION = "1.34"
 
 
@@ -63,7 +66,12 @@ class Toolset:
 
 
 TOOLSETS = {
-    "vault": Toolset(("vault",), (f"vault={VAULT_VERSION}",), "tools"),
+    "vault": Toolset(
+        ("vault",),
+        (f"vault={REQUESTED_VAULT or VAULT_VERSION}",),
+        "tools",
+        from_path=not REQUESTED_VAULT,
+    ),
     "jq": Toolset(("jq",), ("jq",), "tools"),
     "curl": Toolset(("curl",), ("curl",), "tools"),
     # Never from PATH, because kubectl and helm must match the version of the API server.
