@@ -6,6 +6,7 @@ import re
 import sys
 import tomllib
 import warnings
+from configparser import ConfigParser
 from email.message import Message
 from importlib.metadata import metadata
 from typing import Any
@@ -92,16 +93,16 @@ def test_a_deprecation_fails_a_test_only_if_it_concerns_this_project() -> None:
 
 def test_each_dependency_has_an_owner_in_the_import_contract() -> None:
     config = pyproject()
-    contracts = {
-        contract["id"]: contract for contract in config["tool"]["importlinter"]["contracts"]
-    }
+    contracts = ConfigParser()
+    contracts.read(ROOT / ".importlinter", encoding="utf-8")
+    clients = contracts["importlinter:contract:clients"]["forbidden_modules"].split()
     declared = {
         Requirement(requirement).name.replace("-", "_")
         for requirement in config["project"]["dependencies"]
     }
     no_import = {"tzdata"}  # zoneinfo finds it by itself
     modules = {name.removeprefix("python_") for name in declared - no_import}
-    assert modules == set(contracts["clients"]["forbidden_modules"]) - sys.stdlib_module_names
+    assert modules == set(clients) - sys.stdlib_module_names
 
 
 @pytest.mark.parametrize(
