@@ -22,55 +22,37 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help venv tools test-tools demo test test-slow test-deployment test-full test-new-vault drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs transcripts pictures format lock dist release clean
 
-help:  ## list these targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-
 # --no-compile: Python compiles the modules that are imported, which are a fraction of those installed.
 PIP_INSTALL = $(BIN)/python -m pip install --no-compile --quiet --disable-pip-version-check
-
-$(VENV)/.created:
-	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(f"Python 3.11 or newer is needed, but $(PYTHON) is {v[0]}.{v[1]}: name a newer one, as in make PYTHON=python3.13 $(MAKECMDGOALS)" if v < (3, 11) else 0)'
-	@echo "==> creating $(VENV)"
-	@$(PYTHON) -m venv $(VENV)
-	@touch $@
-
-venv: $(STAMP)  ## create .venv with rotator and all development tools
-
-# Installs the lock file that is the rule's first prerequisite.
-define INSTALL
-@echo "==> installing $< into $(VENV)"
-@$(PIP_INSTALL) --require-hashes -r $<
-@echo "==> installing rotator itself, editable"
-@$(PIP_INSTALL) --no-deps --no-build-isolation -e .
-endef
-
-$(TEST_STAMP): requirements/test.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
-	$(INSTALL)
-	@touch $@
-
-# dev.txt includes all of test.txt.
-$(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
-	$(INSTALL)
-	@touch $@ $(TEST_STAMP)
-
-tools: venv test-tools  ## install all development tools, and the programs that the tests run
-
-test-tools: $(TEST_STAMP)  ## install only what `make test` needs; Vault, jq and curl come from PATH or conda-forge
-	@$(BIN)/python -m tests.support.programs vault jq curl
-
-$(VENV)/.demo: requirements/run.txt | $(VENV)/.created
-	@echo "==> installing rotator's run-time dependencies into $(VENV)"
-	@$(PIP_INSTALL) --require-hashes -r requirements/run.txt
-	@touch $@
-
-demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
-	$(BIN)/python -m rotator demo $(ARGS)
 
 # Twice as many workers as cores, because tests often wait for a server or a child process.
 PYTEST = $(BIN)/python -m pytest -n $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )) --dist loadfile --no-loadscope-reorder
 
+##@ Every day
+
+demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
+	$(BIN)/python -m rotator demo $(ARGS)
+
 test: test-tools  ## run the tests for every commit; ARGS="-k name" is passed to pytest
 	$(PYTEST) -m "not slow and not full" $(ARGS)
+
+lint: venv  ## check style, formatting, types, the direction of imports, workflows and the documentation
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/mypy
+	$(BIN)/lint-imports --no-logo
+	$(BIN)/zizmor --offline --quiet .github
+	$(BIN)/python -m docs.tables --check
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet --site-dir build/site
+
+format: venv  ## format the code and apply the linter's automatic fixes
+	$(BIN)/ruff check --fix .
+	$(BIN)/ruff format .
+
+docs: venv  ## regenerate the reference tables in docs/ and the audit event schema
+	$(BIN)/python -m docs.tables
+
+##@ Before a merge
 
 test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaustive suites
 	$(PYTEST) -m "slow and not full" $(ARGS)
@@ -80,6 +62,11 @@ test-deployment: tools  ## test Docker, Kubernetes, systemd and the status page 
 	@tests/deployment/install
 	@$(BIN)/python -m tests.deployment.downloads
 	$(BIN)/python -m pytest -n 2 --dist loadgroup --no-loadscope-reorder -m "not full" tests/deployment tests/e2e/browser $(ARGS)
+
+coverage: tools  ## list the lines that `test` and `test-slow` never reach
+	$(PYTEST) -m "not full" --cov $(ARGS)
+
+##@ Long runs (tests/README.md says when to run each)
 
 test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
 	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
@@ -130,9 +117,6 @@ test-price-changes: tools  ## change the prices of plans for CUSTOMERS (5000), b
 test-scheduled-changes: tools  ## apply scheduled changes to CHANGES (1000) of CUSTOMERS (5000) at one midnight, beside a real Vault
 	$(BIN)/python -m tests.e2e.one_midnight $(CUSTOMERS) $(CHANGES)
 
-coverage: tools  ## list the lines that `test` and `test-slow` never reach
-	$(PYTEST) -m "not full" --cov $(ARGS)
-
 bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports
 	$(BIN)/python -m bench.start
 	$(BIN)/python -m bench.rotate
@@ -143,27 +127,13 @@ bench: tools  ## what rotation, start and memory cost, beside bare calls and bar
 	$(BIN)/python -m bench.sign_up
 	$(BIN)/python -m bench.release
 
-lint: venv  ## check style, formatting, types, the direction of imports, workflows and the documentation
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/mypy
-	$(BIN)/lint-imports --no-logo
-	$(BIN)/zizmor --offline --quiet .github
-	$(BIN)/python -m docs.tables --check
-	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet --site-dir build/site
-
-docs: venv  ## regenerate the reference tables in docs/ and the audit event schema
-	$(BIN)/python -m docs.tables
+##@ Generated files and releases
 
 transcripts: tools  ## regenerate the sample output on the pages about Vault, backups and troubleshooting
 	$(BIN)/python -m tests.repo.transcripts
 
 pictures: transcripts  ## the same, and also docs/images and the README's sample output (needs Chromium)
 	$(BIN)/python -m tests.e2e.browser.pictures
-
-format: venv  ## format the code and apply the linter's automatic fixes
-	$(BIN)/ruff check --fix .
-	$(BIN)/ruff format .
 
 lock: venv  ## resolve the dependencies again and write requirements/*.txt
 	@compile="$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-strip-extras --no-emit-index-url $(ARGS)" && \
@@ -179,9 +149,50 @@ dist:  ## build the package, chart and notes of a release for the image IMAGE (n
 release: venv  ## write VERSION into the source, record what it offers, commit and tag it
 	@PYTHON=$(BIN)/python .ci/release $(VERSION)
 
+##@ Setup
+
+venv: $(STAMP)  ## create .venv with rotator and all development tools
+
+tools: venv test-tools  ## install all development tools, and the programs that the tests run
+
+test-tools: $(TEST_STAMP)  ## install only what `make test` needs; Vault, jq and curl come from PATH or conda-forge
+	@$(BIN)/python -m tests.support.programs vault jq curl
+
 clean:  ## remove .venv and every cache in this folder
 	rm -rf $(VENV) build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+help:  ## list these targets
+	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } \
+		/^[a-z-]+:.*## / { printf "  make %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+$(VENV)/.created:
+	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(f"Python 3.11 or newer is needed, but $(PYTHON) is {v[0]}.{v[1]}: name a newer one, as in make PYTHON=python3.13 $(MAKECMDGOALS)" if v < (3, 11) else 0)'
+	@echo "==> creating $(VENV)"
+	@$(PYTHON) -m venv $(VENV)
+	@touch $@
+
+# Installs the lock file that is the rule's first prerequisite.
+define INSTALL
+@echo "==> installing $< into $(VENV)"
+@$(PIP_INSTALL) --require-hashes -r $<
+@echo "==> installing rotator itself, editable"
+@$(PIP_INSTALL) --no-deps --no-build-isolation -e .
+endef
+
+$(TEST_STAMP): requirements/test.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
+	$(INSTALL)
+	@touch $@
+
+# dev.txt includes all of test.txt.
+$(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
+	$(INSTALL)
+	@touch $@ $(TEST_STAMP)
+
+$(VENV)/.demo: requirements/run.txt | $(VENV)/.created
+	@echo "==> installing rotator's run-time dependencies into $(VENV)"
+	@$(PIP_INSTALL) --require-hashes -r requirements/run.txt
+	@touch $@
 
 # Earlier names, which `make help` does not list.
 .PHONY: examples pairs day prices midnight
