@@ -14,10 +14,6 @@ _WINDOW_SECONDS = 86400.0
 _MAX_INTERRUPTED_CLAIMS = 20_000
 _MAX_KEYS = 10_000
 
-_RESTART_WINDOW_SECONDS = 10.0
-_MAX_RESTARTS = 4
-"""systemd by default allows five starts in that window. One is left for the response to a leak."""
-
 FindingId = tuple[str, str | None]
 """Identifies a finding within its scope: a reason, and the hash of the affected key or None."""
 
@@ -88,24 +84,6 @@ class InterruptedClaims:
         """Return the claim's `op` if its action was interrupted, or else None."""
         with self._lock:
             return claim.op if claim is not None and claim.op in self._ops else None
-
-
-class RestartHistory:
-    """The latest restarts of each application, which can have the keys of several targets."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._times: dict[str, deque[float]] = {}
-
-    def record(self, application: str, now: float) -> None:
-        with self._lock:
-            self._times.setdefault(application, deque(maxlen=_MAX_RESTARTS)).append(now)
-
-    def is_at_limit(self, application: str, now: float) -> bool:
-        """Return whether another routine restart has to wait."""
-        with self._lock:
-            times = self._times.get(application, ())
-            return sum(now - at < _RESTART_WINDOW_SECONDS for at in times) >= _MAX_RESTARTS
 
 
 class LimitHistory:
