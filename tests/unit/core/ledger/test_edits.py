@@ -102,12 +102,10 @@ ALL: tuple[LedgerEdit, ...] = (
 def test_every_edit_is_in_this_test_and_has_a_name_of_its_own() -> None:
     kinds = {
         member
-        for member in vars(edits).values()
+        for member in (*vars(edits).values(), RecordActivityRead)
         if isinstance(member, type) and "apply" in vars(member)
     }
-    assert {type(edit) for edit in ALL} | {edits.CreateLedger} == kinds - {LedgerEdit} | {
-        RecordActivityRead
-    }
+    assert {type(edit) for edit in ALL} | {edits.CreateLedger} == kinds - {LedgerEdit}
     named = {edit.audit_name: type(edit) for edit in ALL}
     notes = {edit.audit_name for edit in ALL if isinstance(edit, edits.SetFields)}
     assert len(named) == len(kinds - {LedgerEdit, edits.SetFields, edits.CreateLedger}) + len(notes)

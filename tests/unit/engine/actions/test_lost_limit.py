@@ -59,6 +59,7 @@ def notifications(harness):
 
 
 def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplog):
+    caplog.set_level("WARNING")
     harness = harness_with_console_key()
     old, new = harness.served_hash(), paste(harness)
     (detail,) = reports(harness)
