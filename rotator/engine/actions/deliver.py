@@ -107,6 +107,7 @@ class _Delivery:
         self._served = served
         self._progress = action.progress
         self._problems = list(action.problems)
+        self._first_error: RotatorError | None = None  # The log names its audit event.
         self._has_pushed = False
         attempts = attempt.snapshot.delivery_record.attempts
         publication = action.progress.publication
@@ -214,7 +215,9 @@ class _Delivery:
                 # Another process has recorded the delivery, but its hooks may have run before this
                 # attempt changed a file.
                 self._attempt.edit_ledger(edits.RepeatDelivery())
-            raise ActionFailedError(Reason.HOOK_FAILED, " ".join(self._problems))
+            raise ActionFailedError(
+                Reason.HOOK_FAILED, " ".join(self._problems)
+            ) from self._first_error
         if self._attempt.snapshot.detached_hooks is not None and self._leave_pending():
             return
         self._save_progress(DeliveryProgress())
@@ -263,6 +266,7 @@ class _Delivery:
             )
         except ServiceError as error:
             self._problems.append(format_file_problem(path, error.detail))
+            self._first_error = self._first_error or error
             return False
         if warning := files.describe_exposure(path):
             log.warning("target %s: %s", self._attempt.snapshot.target.name, warning)
@@ -299,6 +303,7 @@ class _Delivery:
             )
         except ActionFailedError as error:
             self._problems.append(error.cause.detail)
+            self._first_error = self._first_error or error
             self._count_attempt()
             self._attempts = replace(self._attempts, hooks=self._attempts.hooks | {hook.id})
             return False

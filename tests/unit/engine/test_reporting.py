@@ -16,6 +16,7 @@ from rotator.errors import TransientError
 from rotator.events import Phase
 from rotator.web.audit_recorder import AuditRecorder
 from tests.support.fakes.faults import Kind
+from tests.unit.engine.delivery_harness import DeliveryHarness
 from tests.unit.engine.harness import EngineHarness, operation, target
 
 MINUTE = timedelta(minutes=1)
@@ -165,6 +166,22 @@ def test_a_failure_names_its_audit_event_and_its_end_is_logged_once(
     engine.fail(None, None)
     engine.run_for(2 * HOUR)
     assert [end["resolved"] for end in engine.lines("has ended")] == [line["reason"]]
+
+
+def test_a_failed_delivery_names_its_step_and_begins_no_grace_period():
+    class LoggedDelivery(LoggedEngine, DeliveryHarness):
+        pass
+
+    engine = LoggedDelivery()
+    engine.faults.choose = lambda service, *_: Kind.ERROR if service == "hook" else None
+    engine.rotate()
+    (line,) = engine.lines(reason="hook_failed", service="hook", key_hash=engine.served_hash())
+    assert engine.events(line["op"])[-1].name == "hook.run"
+    assert engine.lines("is in its grace period") == []
+
+    engine.fail(None, None)
+    engine.run_for(10 * MINUTE)
+    assert len(engine.lines("is in its grace period")) == 1
 
 
 def test_a_scheduled_run_logs_the_end_of_an_earlier_run_s_failure(engine):
