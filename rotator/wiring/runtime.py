@@ -51,13 +51,13 @@ from rotator.errors import (
 from rotator.ports import AuditSink, Clock, LedgerStore, UnsettledIntent
 from rotator.secret import Secret
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
+from rotator.wiring.compat_runtime import accept_released_arguments
 from rotator.wiring.credentials import (
     ManagementKeyProvider,
     resolve_proxy_url,
     validate_credential_sources,
 )
 from rotator.wiring.mode import Mode, Needs, resolve_needs
-from rotator.wiring.released_arguments import accept_released_arguments
 from rotator.wiring.removed_limits import drop_removed_limit
 from rotator.wiring.stores import EmbeddedBackend, VaultBackend
 
