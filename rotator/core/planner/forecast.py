@@ -8,9 +8,8 @@ from functools import partial
 
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
-from rotator.core.ledger.schedule_record import find_schedule_change
 from rotator.core.model.expiry import compute_renewal_time
-from rotator.core.planner.rotation import find_adoption_time
+from rotator.core.planner.rotation import find_cron_start
 from rotator.core.reasons import Reason
 from rotator.core.scheduling.schedule import compute_scheduled_rotation, compute_too_old_time
 from rotator.core.target import Target
@@ -42,8 +41,8 @@ def forecast_next_rotation(
     if ledger is not None and (served := ledger.served) and served.hash == key.hash:
         due_at = schedule(
             due_from=served.due_from,
-            first_seen=find_adoption_time(ledger, target.policy, adopt_over),
-            changed_at=find_schedule_change(ledger, target.policy, now),
+            first_seen=None if served.claimed_at else ledger.first_seen,
+            cron_start=find_cron_start(ledger, target.policy, adopt_over, now),
         ).at
         renewal_time = compute_renewal_time(target, served.minted_at, served.expires_at)
         return max(now, min(due_at, renewal_time or due_at))

@@ -97,25 +97,23 @@ def _compute_scheduled_due(snapshot: Snapshot, served: ServedKey, now: datetime)
         snapshot.target.name,
         now,
         due_from=served.due_from,
-        first_seen=find_adoption_time(snapshot.ledger, policy, adopt_over),
+        # A rotated key never counts as adopted, even if a wrong clock dates it before `first_seen`.
+        first_seen=snapshot.ledger.first_seen if served.claimed_at is None else None,
         adopt_over=adopt_over,
         too_old_at=_compute_too_old_time(snapshot, served),
-        changed_at=find_schedule_change(snapshot.ledger, policy, snapshot.earliest_now),
+        cron_start=find_cron_start(snapshot.ledger, policy, adopt_over, snapshot.earliest_now),
     )
 
 
-def find_adoption_time(
-    ledger: Ledger, policy: RotationPolicy, adopt_over: timedelta | None
+def find_cron_start(
+    ledger: Ledger, policy: RotationPolicy, adopt_over: timedelta | None, now: datetime
 ) -> datetime | None:
-    """Return when rotator first saw the served key, or None if the key came from a rotation."""
+    """Return the time before which no cron time applied to the served key, or None."""
+    changed_at = find_schedule_change(ledger, policy, now)
     served = ledger.served
-    # A rotated key never counts as adopted, even if a wrong clock dates it before `first_seen`.
-    if served is None or served.claimed_at is not None:
-        return None
-    if policy.cron is not None and adopt_over is None:
-        # The field may have had a placeholder at the cron times since the ledger's creation.
-        return max(ledger.first_seen, served.published_at)
-    return ledger.first_seen
+    if changed_at is None and served and served.claimed_at is None and adopt_over is None:
+        return served.published_at  # The field may have had a placeholder since `first_seen`.
+    return changed_at
 
 
 def plan_schedule_record(snapshot: Snapshot) -> Plan | None:

@@ -73,7 +73,7 @@ def compute_scheduled_rotation(
     first_seen: datetime | None,
     adopt_over: timedelta | None,
     too_old_at: datetime | None = None,
-    changed_at: datetime | None = None,
+    cron_start: datetime | None = None,
 ) -> RotationDue:
     """Return when the schedule allows a target's served key to be replaced.
 
@@ -90,8 +90,8 @@ def compute_scheduled_rotation(
         adopt_over: the period over which to spread targets that were already overdue when first
             seen, or None to follow the policy's schedule.
         too_old_at: when `max_age` replaces a key that is older than `due_from`, or None.
-        changed_at: when the policy got its cron expression, or None. Earlier cron times were not
-            missed, so they are not caught up.
+        cron_start: when the cron expression began to apply to the key, or None. Earlier cron times
+            were not missed, so they are not caught up.
 
     Raises:
         ValueError: the policy has no opening, or its cron expression never matches. Configuration
@@ -111,8 +111,8 @@ def compute_scheduled_rotation(
             # Windows are overridden only if that window is missed.
             due_at = min(due_at, turn)
             max_age_at = opening
-    if policy.cron is not None and changed_at is not None and due_at <= changed_at:
-        due_at = _find_next_cron_due_time(policy, name, changed_at)
+    if policy.cron is not None and cron_start is not None and due_at <= cron_start:
+        due_at = _find_next_cron_due_time(policy, name, cron_start)
         reason = Reason.CRON
     if max_age_at is not None and too_old_at is not None:
         max_age_at = min(max_age_at, too_old_at)

@@ -102,12 +102,13 @@ def test_an_overdue_key_is_replaced_when_it_was_forecast(policy, adopt_over, exp
     assert timedelta() <= rotated_at - expected < timedelta(seconds=5)
 
 
-def test_an_old_key_that_replaces_a_placeholder_waits_for_a_cron_time():
-    app = Installation(SUNDAYS, value="changeme")
+@pytest.mark.parametrize(("max_age", "rotations"), [(None, 0), (20 * DAY, 1)])
+def test_an_old_key_that_replaces_a_placeholder_waits_for_a_cron_time(max_age, rotations):
+    app = Installation(replace(SUNDAYS, max_age=max_age), value="changeme")
     app.clock.advance(14 * DAY)
     app.harness.vault.put(PATH, {"OTHER": "stays", FIELD: app.existing.secret.reveal()})
     app.run()
-    assert (app.rotations, app.next_due) == ([], SUNDAY + 14 * DAY)
+    assert (len(app.rotations), app.next_due) == (rotations, SUNDAY + 14 * DAY)
 
 
 @pytest.mark.parametrize("adopt_over", [None, DAY])
