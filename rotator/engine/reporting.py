@@ -18,13 +18,21 @@ from rotator.core.rules.conditions import check_key_served_twice
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.scheduling.timestamps import format_whole_seconds
 from rotator.engine.context import Context, log
-from rotator.engine.storage.audit import audit_attention, choose_attention_level
+from rotator.engine.fleet.trackers import FindingId
+from rotator.engine.storage.audit import (
+    REJECTED_KEY_REASONS,
+    audit_attention,
+    choose_attention_level,
+)
 from rotator.errors import AuditUnavailableError, RotatorError
 
 # The scopes of `FindingDeduplicator` have a space, which no target's name has.
 _FAILURE_SCOPE = "{} failure"
 _REJECTION_SCOPE = "{} rejection"
 _WAIT_SCOPE = "{} wait"
+
+_ENDED = "target %s: the problem `%s` has ended"
+_NOT_RETRIED = "target %s: nothing is left to retry after `%s`"
 
 
 def log_failure(context: Context, name: str, error: RotatorError) -> None:
@@ -38,8 +46,14 @@ def log_failure(context: Context, name: str, error: RotatorError) -> None:
         context.fleet.findings.record(scope, frozenset({(reason, None)}), complete=False)
 
 
-def log_recovery(context: Context, name: str, stored: FailureRecord | None) -> None:
-    """Log the end of the failures that this process has logged, or that it found `stored`."""
+def log_recovery(
+    context: Context, name: str, stored: FailureRecord | None, *, has_worked: bool
+) -> None:
+    """Log the end of the failures that this process has logged, or that it found `stored`.
+
+    Args:
+        has_worked: whether an action succeeded. A failed command, for example, is never retried.
+    """
     findings = context.fleet.findings
     scope = _FAILURE_SCOPE.format(name)
     reasons = {reason for reason, _ in findings.get_active(scope)}
@@ -47,7 +61,7 @@ def log_recovery(context: Context, name: str, stored: FailureRecord | None) -> N
         reasons.add(str(stored.reason))
     findings.record(scope, frozenset())
     for reason in sorted(reasons):
-        _log_resolved(name, reason, None)
+        _log_resolved(_ENDED if has_worked else _NOT_RETRIED, name, reason, None)
 
 
 def audit_rejection(context: Context, name: str, failure: FailureRecord) -> None:
@@ -71,7 +85,9 @@ def report_findings(context: Context, snapshot: Snapshot, plan: Plan) -> None:
     current = {(str(found.reason), found.key): found for found in findings if found.attention}
     tracker = context.fleet.findings
     previous = tracker.get_active(name)
-    for finding_id in tracker.record(name, frozenset(current), complete=is_complete):
+    continued = (problem for problem in previous if _may_continue(snapshot, findings, problem))
+    active = frozenset(current).union(continued)
+    for finding_id in tracker.record(name, active, complete=is_complete):
         finding = current[finding_id]
         level = _choose_level(snapshot, plan, finding)
         extra = {"reason": finding.reason, "json_fields": {"key_hash": finding.key}}
@@ -80,13 +96,26 @@ def report_findings(context: Context, snapshot: Snapshot, plan: Plan) -> None:
     if not is_complete:
         return
     tracker.record(_REJECTION_SCOPE.format(name), frozenset())
-    # A key's problem that gives way to another, as `not_switched` does to `blocked`, has not ended.
-    continued_keys = {key for _, key in current.keys() - previous if key is not None}
-    for reason, key in previous.difference(current):
-        if key not in continued_keys and (
-            snapshot.target.is_configured or reason == Reason.BLOCKED
-        ):
-            _log_resolved(name, reason, key)
+    for reason, key in previous - active:
+        if snapshot.target.is_configured or reason == Reason.BLOCKED:
+            _log_resolved(_ENDED, name, reason, key)
+
+
+def _may_continue(snapshot: Snapshot, findings: tuple[Finding, ...], problem: FindingId) -> bool:
+    """Return whether the absence of a key's problem from `findings` does not prove its end."""
+    reason, key = problem
+    ledger = snapshot.observed_ledger.ledger
+    if ledger is None or key is None:
+        return False
+    if reason == Reason.BLOCKED:  # A hold or a closed window suspends the drain check.
+        entry = ledger.find_retiring_key(key)
+        return entry is not None and entry.disabled_at is None
+    if reason == Reason.NOT_SWITCHED:  # `blocked` takes its place at the deadline.
+        return any(found.reason is Reason.BLOCKED and found.key == key for found in findings)
+    served = snapshot.served
+    if reason not in REJECTED_KEY_REASONS or served is None or served.hash != key:
+        return False
+    return not (snapshot.served_key_accepted or snapshot.is_key_valid(served.hash))
 
 
 def _choose_level(snapshot: Snapshot, plan: Plan, finding: Finding) -> int:
@@ -97,10 +126,10 @@ def _choose_level(snapshot: Snapshot, plan: Plan, finding: Finding) -> int:
     return logging.WARNING if is_past_deadline else logging.DEBUG
 
 
-def _log_resolved(name: str, reason: str, key: str | None) -> None:
+def _log_resolved(message: str, name: str, reason: str, key: str | None) -> None:
     # Not the field `reason`, on which users' alerts about the problem itself match.
     extra = {"json_fields": {"resolved": reason, "key_hash": key}}
-    log.info("target %s: the problem `%s` has ended", name, reason, extra=extra)
+    log.info(message, name, reason, extra=extra)
 
 
 def log_waits(context: Context, snapshot: Snapshot, plan: Plan, before: Ledger | None) -> None:

@@ -69,6 +69,8 @@ def list_drain_waits(snapshot: Snapshot, ledger: Ledger) -> Iterator[Wait]:
             yield Wait(entry.hash, Reason.STILL_USED, cause)
         elif entry.looked_at is not None and entry.looked_at >= entry.since + policy.grace:
             until = compute_next_lookup_time(entry, policy)
+            if entry.last_used_at is None:
+                until = max(until, entry.since + policy.grace + policy.quiet_for)
             yield Wait(entry.hash, Reason.STILL_USED, _explain_drain(snapshot, entry), until)
 
 

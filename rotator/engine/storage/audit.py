@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 _RETRY_INTERVAL_SECONDS = 1.0
 
-_REJECTED_KEY_REASONS = frozenset(
+REJECTED_KEY_REASONS = frozenset(
     {Reason.DISABLED_BY_HAND, Reason.DISABLED, Reason.GONE, Reason.EXPIRED, Reason.ACCESS_OVER}
 )
 
@@ -191,7 +191,7 @@ def audit_command(
 
 def choose_attention_level(reason: str | None) -> int:
     """Return the log level of a target's problem. A rejected served key is an outage."""
-    return logging.ERROR if reason in _REJECTED_KEY_REASONS else logging.WARNING
+    return logging.ERROR if reason in REJECTED_KEY_REASONS else logging.WARNING
 
 
 def audit_attention(

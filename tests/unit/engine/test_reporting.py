@@ -164,7 +164,9 @@ def test_a_failure_names_its_audit_event_and_its_end_is_logged_once(
     assert engine.lines("has ended") == []
 
     engine.fail(None, None)
-    engine.run_for(2 * HOUR)
+    engine.clock.advance(2 * HOUR)
+    engine.rotate()
+    engine.run()
     assert [end["resolved"] for end in engine.lines("has ended")] == [line["reason"]]
 
 
@@ -186,9 +188,47 @@ def test_a_failed_delivery_names_its_step_and_begins_no_grace_period():
 
 def test_a_scheduled_run_logs_the_end_of_an_earlier_run_s_failure(engine):
     engine.fail("create", Kind.REFUSED)
+    engine.run_once_every(POLICY.every, 2)
+    assert engine.lines("has ended") == []
+
+    engine.fail(None, None)
+    engine.run_once_every(HOUR, 2)
+    assert len(engine.lines("has ended", resolved="mint_refused")) == 1
+
+
+def test_a_failure_that_was_not_retried_is_not_called_a_recovery(engine):
+    engine.fail("create", Kind.REFUSED)
     engine.rotate()
     engine.run_once_every(HOUR, 2)
-    assert len(engine.lines(resolved="mint_refused")) == 1
+    (line,) = engine.lines(resolved="mint_refused")
+    assert "nothing is left to retry" in line["event"]
+
+
+def test_a_blocked_key_s_problems_end_only_with_its_disabling():
+    policy = replace(POLICY, drain=DrainPolicy(quiet_for=HOUR, deadline=2 * HOUR))
+    engine = LoggedEngine((target(policy=policy),))
+    engine.rotate()
+    for _ in range(8):
+        engine.account.use(engine.old)
+        engine.run_for(30 * MINUTE)
+    today = engine.clock.now().date()
+    engine.targets = (target(policy=replace(policy, blackouts=(Blackout(today, today),))),)
+    engine.run_for(3 * HOUR)
+    assert engine.lines("has ended") == []
+
+    engine.account.use(engine.served_hash())
+    engine.run_for(24 * HOUR)
+    assert len(engine.lines(reason="blocked")) == len(engine.lines(resolved="blocked")) == 1
+
+
+def test_a_key_that_was_never_used_waits_as_long_as_its_line_says(engine):
+    engine.rotate()
+    unused = engine.served_hash()
+    engine.rotate()
+    replaced_at = engine.clock.now()
+    engine.run_for(HOUR)
+    (wait,) = engine.lines("stays enabled", key_hash=unused)
+    assert_until(wait, replaced_at + POLICY.grace + HOUR)
 
 
 def test_a_rejected_served_key_is_an_error_whose_end_is_logged_once(engine):
@@ -196,6 +236,7 @@ def test_a_rejected_served_key_is_an_error_whose_end_is_logged_once(engine):
     for is_disabled in (True, True, False, False):
         engine.account.set_disabled(engine.old, is_disabled)
         engine.run(full=True)
+        engine.run()  # without a key listing
         assert len(engine.lines(reason="disabled_by_hand", level="error")) == 1
         assert len(engine.lines(resolved="disabled_by_hand")) == (0 if is_disabled else 1)
 
