@@ -14,7 +14,7 @@ from rotator.core.model.account_problems import ProblemKind
 from rotator.daemon import notifications
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import running, wait_until_resynced, web_views
+from tests.integration.daemon.harness import count_problems, running, wait_until_resynced, web_views
 from tests.support.stand import eventually
 from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
@@ -142,6 +142,10 @@ ROWS = {
 """For each kind: what causes it, how to recognize it, and the views that must show it."""
 
 
+def test_every_kind_has_a_row():
+    assert ROWS.keys() == set(ProblemKind)
+
+
 def view_single_run(stand, kind):
     return {"run": stand.call("run", "--once", "--json").stdout}
 
@@ -154,6 +158,7 @@ def view_daemon(stand, kind):
             wait_until_resynced(daemon)
             eventually(lambda: state.account_spending, "the page has the account's spending")
         NotificationLoop(state, Notifier(list), timedelta(hours=1), lambda: state.context).send()
+        assert count_problems(web_views(daemon)[1])[kind.name] == 1
         page = html.unescape(web_views(daemon)[0].render({}).decode())
         return {"page": page, "systemd": state.summary()}
 

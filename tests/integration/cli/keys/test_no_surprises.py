@@ -305,6 +305,18 @@ def test_leaked_deletes_no_key_that_an_unreadable_target_may_have(stand, monkeyp
     assert not stand.issued()[key]["deleted"], result.output
 
 
+@pytest.mark.usefixtures("instant_sleep")
+def test_leaked_suspects_no_rule_for_a_target_s_key(stand, monkeypatch):
+    value, key = disabled_elsewhere(stand, limit=50)
+    stand.put(value)
+    stand.call("run", "--once")
+    text = f"{stand.make_key()} {key}"
+    monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", text.encode)
+    output = stand.call("leaked", "--yes").output
+    assert "billing-api" in output
+    assert "another installation" not in output
+
+
 @pytest.mark.parametrize("amount", [50, None])
 def test_keys_disable_warns_about_a_key_that_another_store_s_rule_may_enable(stand, amount):
     _, key = disabled_elsewhere(stand, limit=amount)
