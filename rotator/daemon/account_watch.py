@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 
-from rotator.adapters.logs import tag_reason
 from rotator.adapters.logs.format import log_context
 from rotator.core.model.health import Attempt
 from rotator.core.model.request import OperatorRequest
@@ -156,13 +155,9 @@ class AccountWatcher:
             state.listing_attempt = Attempt(state.awake_seconds, str(error), is_key_rejected)
             if is_key_rejected:
                 context.rate_limiter.block_writes(str(error))
-                _log.error("all changes are stopped: %s", error, extra=tag_reason(error))
+                _log.error("all changes are stopped: %s", error)
             else:
-                _log.warning(
-                    "failed to list the account's keys, will retry: %s",
-                    error,
-                    extra=tag_reason(error),
-                )
+                _log.warning("failed to list the account's keys, will retry: %s", error)
             if isinstance(error, TransientError) and error.pauses_writes:
                 self._rate_limited_at = started_at
                 self._next_listing_at = started_at + (error.retry_after or 0.0)
@@ -251,7 +246,6 @@ class AccountWatcher:
                     logging.WARNING if failure.reason == Reason.RATE_LIMITED else logging.ERROR,
                     "resync incomplete, will retry once the account's keys can be listed: %s",
                     failure,
-                    extra={"reason": failure.reason},
                 )
             return
         key_counts = {"listed": report.key_count, "foreign": report.foreign_key_count}

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
-from rotator.adapters.logs import tag_reason
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.credentials import look_up_credentials
 from rotator.daemon.jobs import Job, JobSet
@@ -72,11 +71,7 @@ class CredentialWatcher:
             self._runtime.backend.maintain()
         except ServiceError as error:
             if not self._token_renewal_failing:
-                _log.error(
-                    "failed to renew the Vault token, will retry: %s",
-                    error,
-                    extra=tag_reason(error),
-                )
+                _log.error("failed to renew the Vault token, will retry: %s", error)
             self._token_renewal_failing = True
             return
         if self._token_renewal_failing:

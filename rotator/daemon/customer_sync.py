@@ -7,6 +7,7 @@ import threading
 from collections.abc import Collection
 from dataclasses import replace
 
+from rotator.adapters.logs import tag_reason
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import TargetSetDiff
@@ -136,5 +137,5 @@ class CustomerSync:
         for warning, warning_id in warnings.items():
             if warning_id not in self._state.roster_warnings.values():
                 cause = read_error if warning in unreadable else None
-                _log.warning("%s", warning, extra={"reason": cause.reason} if cause else None)
+                _log.warning("%s", warning, extra=tag_reason(cause))
         self._state.roster_warnings = warnings

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from rotator.adapters.logs import tag_reason
 from rotator.core.reasons import Reason
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.vault_health import VaultOutageDetector
@@ -98,7 +97,7 @@ class Startup:
                         message = "failed to reach OpenRouter, will retry"
                     is_throttled = error.reason == Reason.RATE_LIMITED
                     level = logging.WARNING if is_throttled else logging.ERROR
-                    _log.log(level, "%s: %s", message, error, extra=tag_reason(error))
+                    _log.log(level, "%s: %s", message, error)
                 stop.wait(delay)
                 delay = min(2 * delay, _MAX_STARTUP_RETRY_SECONDS)
                 continue

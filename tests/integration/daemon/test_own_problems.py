@@ -112,7 +112,9 @@ def test_an_unreadable_customer_list_is_reported_once_unless_the_store_is_down(s
         fail(stand, "*data/customers")
         caplog.clear()
         run_and_notify(daemon, Job.CUSTOMER_SYNC, Job.CUSTOMER_SYNC)
-        assert [r.reason for r in caplog.records if r.levelno >= logging.WARNING] == ["refused"]
+        assert [
+            r.json_fields["reason"] for r in caplog.records if r.levelno >= logging.WARNING
+        ] == ["refused"]
         assert ["cannot be loaded" in text for text in sent] == [True]
         assert b"rotator_group_attention 1" in web_views(daemon)[1].render()
         stand.sandbox.faults.clear()
