@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 import subprocess
+import tomllib
 from datetime import timedelta
 
 import pytest
@@ -40,7 +41,10 @@ def test_the_daemon_rotates_a_key_in_vault_and_writes_the_event_that_is_shown(
     stand: Stand, monkeypatch
 ) -> None:
     script = "".join(blocks("../README.md", "As a daemon with Vault"))
-    enable, init, run, kill, once = split_commands(script)
+    install, enable, init, selftest, run, kill, once = split_commands(script)
+    quickstart = split_commands("".join(blocks("quickstart.md")))
+    assert install in quickstart
+    assert selftest in quickstart
     assert enable in split_commands("".join(blocks("vault.md", "Set up rotation")))
     monkeypatch.chdir(stand.folder)
     stand.path.unlink()
@@ -53,6 +57,8 @@ def test_the_daemon_rotates_a_key_in_vault_and_writes_the_event_that_is_shown(
     }
     result = stand.call(*init[1:], "--yes", "--base-url", stand.sandbox.openrouter_url)
     assert result.exit_code == 0, result.output
+    (policy,) = re.findall(r"```toml\n(.*?)```", README, re.DOTALL)
+    assert tomllib.loads(policy)["policy"] == tomllib.loads(stand.path.read_text())["policy"]
 
     first = stand.served()
     daemon = stand.start(*run[1:])

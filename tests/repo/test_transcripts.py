@@ -8,6 +8,7 @@ import pytest
 
 from tests.repo.transcripts import RECORDERS, format_block, record_vault_page
 from tests.support.paths import ROOT
+from tests.support.readme import abridge_log
 from tests.support.sample_output import read_sample_output
 
 VARYING = re.compile(
@@ -25,16 +26,25 @@ def mask(text: str) -> str:
 
 @pytest.mark.slow
 def test_the_trial_on_the_vault_page_prints_each_line_that_is_shown() -> None:
-    """On a busy machine, the daemon can log in another order, or begin a second rotation."""
+    """On a busy machine, the daemon can log in another order, or begin a second rotation.
+
+    It can also wake after the one second of `quiet_for`, and then has no such wait to log.
+    """
     shown = read_sample_output(ROOT / "docs/vault.md")
     printed = record_vault_page()
     assert shown.keys() == printed.keys()
     for name, output in printed.items():
         lines = {mask(line) for line in format_block(output).splitlines()}
-        missing = [line for line in shown[name].splitlines() if mask(line) not in lines]
+        expected = [line for line in shown[name].splitlines() if "quiet_for" not in line]
+        missing = [line for line in expected if mask(line) not in lines]
         assert missing == [], f"run `make transcripts`, because the output is now:\n{output}"
-    for event in ("key.create", "secret.publish", "key.disable", "key.delete"):
+    for event in ("key.create", "secret.publish", "grace until", "key.disable", "key.delete"):
         assert event in shown["audit"]
+
+
+def test_the_log_in_the_readme_is_an_excerpt_of_the_trial() -> None:
+    log = read_sample_output(ROOT / "docs/vault.md")["daemon"]
+    assert read_sample_output(ROOT / "README.md")["log"] == format_block(abridge_log(log))
 
 
 @pytest.mark.slow

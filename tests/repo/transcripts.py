@@ -1,7 +1,8 @@
 """``make transcripts``: regenerate the sample output of the Vault, backup and troubleshooting pages.
 
 The commands run on a terminal of 80 columns, against the sandbox. The only edits are that the
-temporary home directory is written as ``~``, and this machine's name as ``myhost``.
+temporary home directory is written as ``~``, and this machine's name as ``myhost``. The README
+gets an excerpt of the Vault page's log.
 """
 
 from __future__ import annotations
@@ -25,7 +26,13 @@ from tests.deployment.guides import blocks
 from tests.support import markdown
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
-from tests.support.sample_output import hide_home, run_on_terminal, write_sample_output
+from tests.support.readme import abridge_log
+from tests.support.sample_output import (
+    hide_home,
+    read_sample_output,
+    run_on_terminal,
+    write_sample_output,
+)
 from tests.support.servers.vault_server import free_port
 from tests.support.stand import FIELD, eventually
 
@@ -195,3 +202,5 @@ if __name__ == "__main__":
     for page, record in RECORDERS.items():
         for name, output in record().items():
             write_sample_output(ROOT / "docs" / page, name, format_block(output))
+    daemon_log = read_sample_output(ROOT / "docs/vault.md")["daemon"]
+    write_sample_output(ROOT / "README.md", "log", format_block(abridge_log(daemon_log)))

@@ -53,7 +53,8 @@ def write_screenshots(directory: Path) -> None:
     healthy = build_healthy_fleet()
     with_problem = build_fleet_with_problem()
     pictures = (
-        ("page-desktop", healthy, "desktop", "light", ".rows"),
+        ("page-rotations", healthy, "desktop", "light", ".rows"),
+        ("page-desktop", healthy, "desktop", "light", ".spenders"),
         ("page-dark", with_problem, "desktop", "dark", ".spenders"),
         ("page-phone", Sample(), "phone", "light", ".spender >> nth=2"),
         ("page-thousand", fleet(1000, bad=140, busy=True), "desktop", "light", ".card >> nth=1"),
@@ -61,6 +62,8 @@ def write_screenshots(directory: Path) -> None:
     with launch_chromium() as browser:
         for name, sample, width, scheme, last_element in pictures:
             state = {**spending_state(sample.targets), "warn_unmanaged_keys": not sample.targets}
+            if name == "page-rotations":
+                state = {}  # The README's picture is about rotations, so it has no spending.
             with (
                 serving(sample, **state) as address,
                 visiting(browser, address, width=width, scheme=scheme) as visit,
@@ -68,7 +71,7 @@ def write_screenshots(directory: Path) -> None:
                 box = visit.page.locator(last_element).bounding_box()
                 size = {
                     **visit.page.viewport_size,
-                    "height": box["y"] + box["height"] + (16 if sample is healthy else 1),
+                    "height": box["y"] + box["height"] + (16 if last_element == ".rows" else 1),
                 }
                 path = directory / f"{name}.png"
                 visit.page.screenshot(path=path, full_page=True, clip={"x": 0, "y": 0, **size})
