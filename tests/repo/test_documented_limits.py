@@ -1,4 +1,4 @@
-"""The figures in docs/limits.md are those of the code."""
+"""The figures in docs/limits.md, and the internal bounds, are those of the code."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import re
 from itertools import count
 from pathlib import Path
 from pkgutil import resolve_name
+
+from tests.support.markdown import part
 
 PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
 UNITS = {"KiB": 1024, "MiB": 1024 * 1024}
@@ -72,6 +74,7 @@ def limit_in_code(constant: str) -> float:
 
 def test_every_documented_limit_equals_its_constant() -> None:
     page = PAGE.read_text(encoding="utf-8")
+    page += part("contributing/performance.md", "## Internal bounds\n", "\n## ")
     rows = re.findall(r"^\| (.+?) \| \$?([\d,.]+) ?(\w*) \|", page, re.MULTILINE)
     documented = {
         description: float(number.replace(",", "")) * UNITS.get(unit, 1)
