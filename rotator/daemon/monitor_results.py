@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from rotator.daemon.compat import update_released_attributes
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.monitors import AccountObservation, run_monitors
-from rotator.daemon.released_state import update_released_attributes
 
 
 def record_observation(
