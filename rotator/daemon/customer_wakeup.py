@@ -16,7 +16,7 @@ from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import SettingsState
 from rotator.daemon.jobs import Job, JobSet
-from rotator.engine.customers.registry import find_customer_list
+from rotator.engine.customers.customer_list import find_customer_list
 
 _PAUSE_SECONDS = 0.3
 """The pause after a read or a reconcile that did not produce the result."""

@@ -16,8 +16,7 @@ from rotator.core.reasons import Reason
 from rotator.core.target import AccessState, CustomerRef, parse_customer_ref
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import SettingsState
-from rotator.engine.customers.customer_list import CustomerList
-from rotator.engine.customers.registry import find_customer_list
+from rotator.engine.customers.customer_list import CustomerList, find_customer_list
 
 
 @dataclass(frozen=True, slots=True)

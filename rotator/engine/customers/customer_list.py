@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from rotator.core.customers.group import Group
 from rotator.core.customers.roster import Roster, SyncResult
-from rotator.core.customers.settings import is_valid_customer_id
+from rotator.core.customers.settings import Customer, is_valid_customer_id
 from rotator.core.formatting import format_names, quote_untrusted
 from rotator.ports import SecretMetadata
 
@@ -202,3 +202,26 @@ def deferred_stops_warning(group: Group, customer_ids: tuple[str, ...]) -> Roste
         "`max_ended` for 24 hours, so their keys keep working",
         f"`rotator release {group.name}` cuts them off",
     )
+
+
+def find_customer_list(lists: tuple[CustomerList, ...], customer_id: str) -> CustomerList | None:
+    """Return the first list that contains a customer, or else the first that used to, or None."""
+    candidates = [
+        customer_list for customer_list in lists if customer_id in customer_list.roster.customers
+    ]
+    if len(candidates) > 1:  # `missing` can have thousands of ids, so only search it if needed
+        candidates.sort(key=lambda customer_list: customer_id in customer_list.sync_result.missing)
+    return candidates[0] if candidates else None
+
+
+def merge_rosters(lists: tuple[CustomerList, ...]) -> Roster:
+    """Return one roster with the customers of all these lists."""
+    customers: dict[str, Customer] = {}
+    for customer_list in lists:
+        listed = customer_list.roster.customers
+        duplicates = customers.keys() & listed.keys()
+        customers |= listed
+        for customer_id in duplicates:
+            applicable = find_customer_list(lists, customer_id) or customer_list
+            customers[customer_id] = applicable.roster.customers[customer_id]
+    return Roster(customers)
