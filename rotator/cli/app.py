@@ -75,7 +75,7 @@ COMMAND_SECTIONS = {
         "plan": ("plan", "Preview what rotator will do next, and why."),
         "history": ("history", "Show past rotations and other events."),
         "spend": ("spend", "Report spending by target, customer or group."),
-        "keys": ("keys", "List all keys of the account, or disable an unused key."),
+        "keys": ("keys.command", "List all keys of the account, or disable an unused key."),
         "audit": ("audit", "Check the audit trail for tampering."),
     },
     "Manage keys": {
