@@ -139,7 +139,8 @@ def log_waits(context: Context, snapshot: Snapshot, plan: Plan, before: Ledger |
         return
     name = snapshot.target.name
     if ledger is not before:
-        _log_next_rotation(snapshot, before)
+        if _has_new_schedule(snapshot, before):
+            log_next_rotation(snapshot)
         earlier = list_drain_waits(snapshot, before) if before is not None else ()
         known = {(wait.cause, wait.key) for wait in earlier}
         for wait in list_drain_waits(snapshot, ledger):
@@ -165,15 +166,20 @@ def _log_wait(name: str, wait: Wait) -> None:
     )
 
 
-def _log_next_rotation(snapshot: Snapshot, before: Ledger | None) -> None:
-    """Log when an application's key is due, if the key or its stored schedule is new."""
+def _has_new_schedule(snapshot: Snapshot, before: Ledger | None) -> bool:
+    """Return whether the served key or the stored schedule has changed since `before`."""
+    if before is None or before.served is None or snapshot.served is None:
+        return True
+    is_new_key = before.served.hash != snapshot.served.hash
+    return is_new_key or has_unrecorded_change(before, snapshot.target.policy)
+
+
+def log_next_rotation(snapshot: Snapshot) -> None:
+    """Log when an application's key is due, and which setting decides that."""
     target = snapshot.target
     policy = target.policy
     served = snapshot.served
     if served is None or target.is_customer or not target.is_configured:
-        return
-    is_same_key = before is not None and before.served and before.served.hash == served.hash
-    if before is not None and is_same_key and not has_unrecorded_change(before, policy):
         return
     due = compute_rotation_due(snapshot)
     if due is None or snapshot.hold is not None or check_key_served_twice(snapshot):

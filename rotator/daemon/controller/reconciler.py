@@ -18,6 +18,7 @@ from rotator.daemon.controller.workers import TaskPriority, WorkerPool
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import observe_with_listing, observe_with_served_key
 from rotator.engine.reconcile import ReconcileReport, reconcile
+from rotator.engine.reporting import log_next_rotation
 from rotator.errors import RotatorError
 
 _log = logging.getLogger("rotator.daemon.reconciler")
@@ -239,10 +240,19 @@ class Reconciler:
                     exc_info=True,
                 )
                 report = self._internal_error_report(target, error)
+            self._log_schedule(report)
         # The resync's first phase only observes. Its empty report must not replace the last one.
         if report.plan is not None or report.failure is not None:
             self.record_report(target, report, request)
         return report
+
+    def _log_schedule(self, report: ReconcileReport) -> None:
+        """Log an idle target's next rotation after the start, and after a reload of its policy."""
+        if report.snapshot is None or report.executed_actions:
+            return
+        previous = self._state.registry.report(report.target.name)
+        if previous is None or previous.target.policy != report.target.policy:
+            log_next_rotation(report.snapshot)
 
     def _internal_error_report(self, target: Target, error: Exception) -> ReconcileReport:
         """Return a failure report for an unexpected exception, so that the target backs off."""
