@@ -58,9 +58,7 @@ _AMOUNT_QUALIFIERS = (
     "|mensual|mensuel|mensal|de"
 )
 _PERIOD_WORDS = "period|interval|frequency|cycle|duration|window|renewal|renews|resets?"
-_AMOUNT_VALUE = (
-    rf"(?:\d|k|up to|a|per|mo|{_DOLLAR_WORDS}|{_OTHER_CURRENCY_WORDS}|{_PERIOD_VALUES}|tokens?| )+"
-)
+_AMOUNT_VALUE = rf"(?:\d|(?<=.)e(?= ?\d)|k|up to|a|per|mo|{_DOLLAR_WORDS}|{_OTHER_CURRENCY_WORDS}|{_PERIOD_VALUES}|tokens?| )+"
 
 _RELATED_WORDS = (
     rf"{_ACCESS_WORDS}|{EXPIRY_PATTERN}|end|status|state|\w*(?:{_LIMIT_WORDS})|{_MAXIMUM_WORDS}"

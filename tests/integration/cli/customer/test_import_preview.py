@@ -66,6 +66,7 @@ def test_a_remaining_budget_stops_the_import_only_if_a_new_customer_gets_no_limi
     preview(stand, text)
     stand.write([], more=GROUP.partition("key = {")[0])
     assert "would have no limit" in preview(stand, text, code=2)
+    assert "would have no limit" in preview(stand, f"{text}E+00", code=2)
     preview(stand, text, "--map-column", f"{title}=limit")
     preview(stand, "member,days remaining,left\nmira,3,2026-01-31")
     run(stand, "customer", "import", "-", "--ignore-column", title, stdin=text)
