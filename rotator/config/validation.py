@@ -168,7 +168,7 @@ def find_policy_warnings(path: KeyPath, table: PolicyTable) -> Iterator[ConfigPr
     if policy.every and policy.every < policy.min_age:
         message = (
             "is less than an hour (m means minutes; a month is 30d). "
-            "If that is intended, set min_age too"
+            "If that is intended, set min_age too, to the same or a shorter duration"
         )
         yield ConfigProblem((*path, "every"), message)
     if policy.cron is None or not policy.windows or not policy.jitter:

@@ -12,10 +12,14 @@ from rotator.core.model.actions import Finding, Plan
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.rotation import compute_rotation_due
 from rotator.core.planner.status import HIDDEN_FAILURE_REASONS, build_target_status
-from rotator.core.planner.waits import Wait, list_drain_waits, list_postponed_steps
+from rotator.core.planner.waits import (
+    Wait,
+    explain_due_time,
+    list_drain_waits,
+    list_postponed_steps,
+)
 from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import check_key_served_twice
-from rotator.core.scheduling.durations import format_duration
 from rotator.core.scheduling.timestamps import format_whole_seconds
 from rotator.engine.context import Context, log
 from rotator.engine.fleet.trackers import FindingId
@@ -140,7 +144,7 @@ def log_waits(context: Context, snapshot: Snapshot, plan: Plan, before: Ledger |
     name = snapshot.target.name
     if ledger is not before:
         if _has_new_schedule(snapshot, before):
-            log_next_rotation(snapshot)
+            _log_next_rotation(snapshot)
         earlier = list_drain_waits(snapshot, before) if before is not None else ()
         known = {(wait.cause, wait.key) for wait in earlier}
         for wait in list_drain_waits(snapshot, ledger):
@@ -152,6 +156,14 @@ def log_waits(context: Context, snapshot: Snapshot, plan: Plan, before: Ledger |
         new = context.fleet.findings.record(_WAIT_SCOPE.format(name), frozenset(waits))
         for wait_id in waits.keys() & new:
             _log_wait(name, waits[wait_id])
+
+
+def log_pending_waits(snapshot: Snapshot) -> None:
+    """Log an application's next rotation and its draining keys, even if they were logged before."""
+    if snapshot.served is not None and not snapshot.target.is_customer:
+        _log_next_rotation(snapshot)
+        for wait in list_drain_waits(snapshot, snapshot.ledger):
+            _log_wait(snapshot.target.name, wait)
 
 
 def _log_wait(name: str, wait: Wait) -> None:
@@ -174,27 +186,21 @@ def _has_new_schedule(snapshot: Snapshot, before: Ledger | None) -> bool:
     return is_new_key or has_unrecorded_change(before, snapshot.target.policy)
 
 
-def log_next_rotation(snapshot: Snapshot) -> None:
+def _log_next_rotation(snapshot: Snapshot) -> None:
     """Log when an application's key is due, and which setting decides that."""
     target = snapshot.target
-    policy = target.policy
     served = snapshot.served
     if served is None or target.is_customer or not target.is_configured:
         return
     due = compute_rotation_due(snapshot)
     if due is None or snapshot.hold is not None or check_key_served_twice(snapshot):
         return
-    cause = f"`{due.reason}`"
-    if due.reason is Reason.CRON:
-        cause = f"`cron`, with a `min_age` of {format_duration(policy.min_age)}"
-    elif due.reason is Reason.ADOPTED:
-        cause = "it was already overdue; see `daemon.adopt_over`"
     until = format_whole_seconds(due.at)
     log.info(
         "target %s: key %s is due for rotation at %s (%s)",
         target.name,
         short_hash(served.hash),
         until,
-        cause,
+        explain_due_time(snapshot, due.reason),
         extra={"json_fields": {"key_hash": served.hash, "until": until}},
     )

@@ -1,4 +1,4 @@
-"""Explains what an old key waits for before it is disabled, for the log and the audit trail."""
+"""Explains what a rotation and an old key wait for, for the log and the audit trail."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rotator.core.ledger.activity_reads import ActivityTime, get_activity_time
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.retirement import find_retirement_blocker
-from rotator.core.reasons import Reason
+from rotator.core.reasons import SCHEDULED_REASONS, Reason
 from rotator.core.rules.desired_state import compute_desired_state
 from rotator.core.rules.drain import (
     RetirementProgress,
@@ -37,6 +37,27 @@ class Wait:
     reason: Reason
     cause: str
     until: datetime | None = None
+
+
+def explain_due_time(snapshot: Snapshot, reason: Reason) -> str:
+    """Return the settings that decide when the served key is replaced."""
+    policy = snapshot.target.policy
+    cause = f"`{reason}`"
+    if reason is Reason.CRON:
+        cause = f"`cron`, with a `min_age` of {format_duration(policy.min_age)}"
+    elif reason is Reason.ADOPTED:
+        setting = "`every`, at most a week" if policy.cron is None else "`cron`"
+        if snapshot.settings.adopt_over is not None:
+            setting = "`daemon.adopt_over`"
+        cause = f"it was already overdue; {setting}"
+    modifiers = {
+        "max_age": reason is Reason.ADOPTED and policy.max_age,
+        "jitter": policy.jitter,
+        "windows": policy.windows,
+        "blackouts": policy.blackouts,
+    }
+    names = ", ".join(f"`{name}`" for name, is_set in modifiers.items() if is_set)
+    return f"{cause}; subject to {names}" if names and reason in SCHEDULED_REASONS else cause
 
 
 def list_new_grace_periods(
@@ -116,10 +137,11 @@ def _explain_drain(snapshot: Snapshot, entry: RetiringKey) -> str:
         cause = f"{evidence}, so it must be idle for {format_duration(idle)} ({setting})."
     elif entry.last_used_at is not None:
         cause = f"It must be idle for {quiet_for}."
+    elif (entry.looked_at or entry.since) < entry.since + policy.grace + policy.quiet_for:
+        cause = f"OpenRouter reports no last use, so it must be idle for another {quiet_for}."
     else:
         cause = (
-            f"OpenRouter reports no last use, so it must be idle for another {quiet_for}. Unless "
-            'OpenRouter shows that it was never used, that also needs `drain.evidence = "usage"`.'
+            "OpenRouter reports no last use, so nothing proves that it is idle (`drain.evidence`)."
         )
     if is_awaiting_switch(snapshot, entry, policy):
         cause += (

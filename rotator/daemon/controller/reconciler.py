@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
+from datetime import timedelta
 from functools import partial
 
 from rotator.adapters.logs.format import log_context
@@ -18,13 +19,16 @@ from rotator.daemon.controller.workers import TaskPriority, WorkerPool
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import observe_with_listing, observe_with_served_key
 from rotator.engine.reconcile import ReconcileReport, reconcile
-from rotator.engine.reporting import log_next_rotation
+from rotator.engine.reporting import log_pending_waits
 from rotator.errors import RotatorError
 
 _log = logging.getLogger("rotator.daemon.reconciler")
 
 _PROVIDER_ONLY_STATES = frozenset({TargetState.REFUSED, TargetState.OVER_LIMIT})
 """States that only a request to OpenRouter reveals, because the ledger does not record them."""
+
+_MIN_TIMER = timedelta(seconds=1)
+"""Limits how often thousands of targets are searched for those that are due."""
 
 _MAX_LOOKUP_PASSES = 4
 """Enough to enable a customer's keys, set the limits of a served and an old key, and see the result."""
@@ -51,10 +55,14 @@ class Reconciler:
 
         Targets that have never been reconciled are left to the resync or the customer sync.
         """
-        for name in self._state.registry.due_target_names(
-            self._state.clock.now(), all_targets=all_targets
-        ):
+        state = self._state
+        now = state.clock.now()
+        for name in state.registry.due_target_names(now, all_targets=all_targets):
             self.enqueue(name)
+        # A period counts from the last rotation, so waiting for a heartbeat would lengthen each one.
+        wake_at = state.registry.find_next_wake_time(now)
+        if wake_at is not None and wake_at - now < state.config.daemon.heartbeat:
+            self._scheduler.run_after(max(wake_at - now, _MIN_TIMER), self.enqueue_due, "next due")
 
     def enqueue(self, name: str, listing: AccountListing | None = None) -> None:
         """Queue a reconcile of a target, unless an earlier `enqueue` is still waiting or running.
@@ -247,12 +255,12 @@ class Reconciler:
         return report
 
     def _log_schedule(self, report: ReconcileReport) -> None:
-        """Log an idle target's next rotation after the start, and after a reload of its policy."""
+        """Log an idle target's waits after the start, and after a reload of its policy."""
         if report.snapshot is None or report.executed_actions:
             return
         previous = self._state.registry.report(report.target.name)
         if previous is None or previous.target.policy != report.target.policy:
-            log_next_rotation(report.snapshot)
+            log_pending_waits(report.snapshot)
 
     def _internal_error_report(self, target: Target, error: Exception) -> ReconcileReport:
         """Return a failure report for an unexpected exception, so that the target backs off."""

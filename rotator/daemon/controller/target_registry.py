@@ -209,6 +209,12 @@ class TargetRegistry:
                 and (all_targets or (entry.wake_at is not None and entry.wake_at <= now))
             ]
 
+    def find_next_wake_time(self, now: datetime) -> datetime | None:
+        """Return the earliest wake time after `now`, or None."""
+        with self._lock:
+            times = (entry.wake_at for entry in self._entries.values())
+            return min((at for at in times if at is not None and at > now), default=None)
+
     def mark_queued(self, name: str) -> RegistryEntry | None:
         """Atomically test and set a target's `queued` flag, so that it is queued only once.
 

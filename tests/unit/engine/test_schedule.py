@@ -129,6 +129,21 @@ def test_a_change_waits_for_the_next_cron_time_which_is_caught_up_after_downtime
     assert len(app.rotations) == 1
 
 
+@pytest.mark.parametrize(
+    ("policy", "adopt_over", "names"),
+    [
+        (YEARLY, None, ["every"]),
+        (replace(SUNDAYS, jitter=HOUR), None, ["cron", "jitter"]),
+        (SUNDAYS, DAY, ["daemon.adopt_over"]),
+    ],
+)
+def test_the_log_names_the_settings_behind_the_due_time(policy, adopt_over, names, caplog):
+    caplog.set_level("INFO")
+    Installation(policy, adopt_over=adopt_over)
+    (line,) = (message for message in caplog.messages if "is due" in message)
+    assert line.split("`")[1::2] == names
+
+
 def test_another_time_zone_is_a_change():
     app = Installation(SUNDAYS)
     app.run_for(SUNDAY - MONDAY - HOUR)
