@@ -1,6 +1,6 @@
 """Compare the CPU time of startup and of `rotate --all` with that of the previous release.
 
-python -m bench.release [--only startup|daemon|rotations] [--baseline RELEASE] [--runs 5]
+python -m bench.release [--only startup|daemon|rotations] [--baseline VERSION] [--runs 5]
 
 Both versions use the installed libraries. Exits with 1 if a ratio is above its limit.
 """
@@ -19,6 +19,8 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any, TypeVar
+
+from packaging.version import Version
 
 from bench.daemon import (
     STARTUP_TARGETS,
@@ -151,10 +153,9 @@ def main() -> None:
     parser.add_argument("--only", choices=("startup", "daemon", "rotations"))
     parser.add_argument(
         "--baseline",
-        type=int,
-        choices=[release for release in COMMITS if release >= 5],
+        choices=[release for release in COMMITS if Version(release) >= Version("0.5.0")],
         default=PREVIOUS,
-        help="the release to compare with: 5 is 0.5.0, and 6 is 0.6.0",
+        help="the release to compare with",
     )
     parser.add_argument("--targets", type=int, default=400, help="for `rotate --all`")
     parser.add_argument("--daemon-targets", type=int, default=STARTUP_TARGETS)
@@ -165,8 +166,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         sources = [prepare_source(unpack(arguments.baseline, Path(folder))), prepare_source(ROOT)]
         print(f"\nCPU seconds, medians of {arguments.runs}; limit of the ratio: {MAX_RATIO}")
-        baseline = f"release {arguments.baseline}"
-        print(f"{'':28}{baseline:>10}{'current':>10}{'ratio':>8}", flush=True)
+        print(f"{'':28}{arguments.baseline:>10}{'current':>10}{'ratio':>8}", flush=True)
         if arguments.only in {None, "startup"}:
             results.append(compare_startup(sources, arguments.runs))
         if arguments.only in {None, "daemon"}:

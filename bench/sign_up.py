@@ -49,7 +49,7 @@ allowances = {{ env = "BENCH_VAULT_TOKEN" }}
 """
 SAMPLES = 5
 """The default safeguard would defer a sixth suspension in a list of 50 customers."""
-BASELINE = 8
+BASELINE = "0.8.0"
 MAX_BURST_RATIO = 0.2
 RESOLUTION_SECONDS = 0.025
 """A waiting request checks for its result every 0.02 seconds, so a smaller difference is chance."""

@@ -189,7 +189,7 @@ def real_vault(vault_session: VaultServer) -> VaultServer:
 
 
 @pytest.fixture(scope="session")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int], Path]:
+def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
     """A function that extracts an earlier release from git and returns its directory.
 
     The workers of a run share that directory, so that Python compiles each release only once.
@@ -197,7 +197,7 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int], Path]:
     base = tmp_path_factory.getbasetemp()
     run_folder = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
 
-    def extract(release: int) -> Path:
+    def extract(release: str) -> Path:
         link = run_folder / f"release-{release}"
         if not link.exists():
             with suppress(FileExistsError):  # Another worker was faster.

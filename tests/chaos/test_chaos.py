@@ -58,7 +58,7 @@ def test_no_call_fails_and_no_key_is_orphaned_when_two_daemons_share_the_embedde
 
 @pytest.mark.full
 def test_no_call_fails_and_no_target_stalls_while_the_previous_release_runs_too(
-    vault_binary: Path, tmp_path: Path, released: Callable[[int], Path]
+    vault_binary: Path, tmp_path: Path, released: Callable[[str], Path]
 ) -> None:
     options = ChaosOptions(SECONDS, RELEASES_SEED, release=released(PREVIOUS))
     outcome = run_chaos(options, vault_binary, tmp_path / "evidence", print)

@@ -14,24 +14,24 @@ import pytest
 from tests.support.paths import ROOT
 
 COMMITS = {
-    1: "8ada692",  # 0.1.0
-    2: "9771bf2",  # 0.2.0, which reports 0.1.0
-    3: "7d0359d",  # 0.3.0
-    4: "86ce948",  # 0.4.1, which reports 0.4.0
-    5: "6237e46e",  # 0.5.0, with some fixes of 0.6.0
-    6: "3a975551",  # 0.6.0
-    7: "129505c1",  # 0.7.0
-    8: "c372e6d4",  # 0.8.0
-    9: "55cf10e9",  # 0.9.0
-    10: "f9e4ab7c",  # 0.10.0
+    "0.1.0": "8ada692",
+    "0.2.0": "9771bf2",  # reports 0.1.0
+    "0.3.0": "7d0359d",
+    "0.4.1": "86ce948",  # reports 0.4.0
+    "0.5.0+fixes": "6237e46e",  # has some fixes of 0.6.0
+    "0.6.0": "3a975551",
+    "0.7.0": "129505c1",
+    "0.8.0": "c372e6d4",
+    "0.9.0": "55cf10e9",
+    "0.10.0": "f9e4ab7c",
 }
-"""The last commit of each release."""
+"""The last commit of each release, oldest first."""
 
-PREVIOUS = max(COMMITS)
+PREVIOUS = list(COMMITS)[-1]
 """The only release that must work after a downgrade, or beside this version."""
 
 
-def side_by_side(releases: Iterable[int] = COMMITS) -> list[Any]:
+def upgrades_from(releases: Iterable[str] = COMMITS) -> list[Any]:
     """Return releases as test parameters. All but the previous one run only in `make test-full`."""
     return [
         pytest.param(release, marks=() if release == PREVIOUS else pytest.mark.full)
@@ -43,7 +43,7 @@ class HistoryMissingError(Exception):
     """The repository's history is missing or incomplete."""
 
 
-def unpack(release: int, folder: Path, *, root: Path = ROOT) -> Path:
+def unpack(release: str, folder: Path, *, root: Path = ROOT) -> Path:
     """Extract a release into a new subdirectory of `folder`, and return that subdirectory.
 
     To run the release, set `PYTHONPATH` to the returned path.

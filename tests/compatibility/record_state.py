@@ -1,8 +1,8 @@
-"""Record what this version stores: ``python -m tests.compatibility.record_state RELEASE``.
+"""Record what this version stores: ``python -m tests.compatibility.record_state VERSION``.
 
 A real daemon and real commands bring one target into each stage of its lifecycle, and customers
 get each kind of setting. The resulting documents, the audit trail and the example configuration
-are written to ``fixtures/release-RELEASE/``, together with a small embedded store and its backup.
+are written to ``fixtures/release-VERSION/``, together with a small embedded store and its backup.
 All keys come from the sandbox.
 """
 

@@ -287,7 +287,7 @@ class UpgradeScenario:
         return looked_at
 
     def unfinished(self) -> list[str]:
-        """Return the targets with outstanding work. Release 1 called a claim `pending`."""
+        """Return the targets with outstanding work. 0.1.0 called a claim `pending`."""
         return [
             name
             for name, ledger in self.ledgers().items()

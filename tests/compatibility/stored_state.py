@@ -1,4 +1,4 @@
-"""What each release stored in Vault and in the embedded store, from `fixtures/release-N/`."""
+"""What each release stored in Vault and in the embedded store, from `fixtures/release-VERSION/`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ EMBEDDED_TARGETS = ("imported", "created")
 """The configured targets of each recorded embedded store."""
 
 
-def fixtures_of(release: int | str) -> Path:
+def fixtures_of(release: str) -> Path:
     """Return the directory with a release's recorded fixtures."""
     return FIXTURES / f"release-{release}"
 

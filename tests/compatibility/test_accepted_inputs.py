@@ -1,4 +1,4 @@
-"""Inputs that scripts passed to release 4 still give the same exit code and result."""
+"""Inputs that scripts passed to 0.4.1 still give the same exit code and result."""
 
 from __future__ import annotations
 
@@ -111,10 +111,10 @@ def test_a_recording_of_a_period_without_events_passes_with_a_warning(log: str) 
     assert "nothing was verified" in result.stderr
 
 
-def test_the_files_that_the_dockerfile_of_release_4_copies_suffice_for_a_wheel(
-    released: Callable[[int], Path], tmp_path: Path
+def test_the_files_that_the_dockerfile_of_0_4_1_copies_suffice_for_a_wheel(
+    released: Callable[[str], Path], tmp_path: Path
 ) -> None:
-    build_stage = (released(4) / "deploy/Dockerfile").read_text().split("\nFROM ")[1]
+    build_stage = (released("0.4.1") / "deploy/Dockerfile").read_text().split("\nFROM ")[1]
     for sources in re.findall(r"^COPY (.+) \S+$", build_stage, re.MULTILINE):
         for name in sources.split():
             (tmp_path / name).parent.mkdir(exist_ok=True)

@@ -30,7 +30,7 @@ def newest_limit(stand):
 
 def test_limits_do_not_alternate_beside_the_previous_release(stand, released, adopted):
     def take_turns():
-        for program in (Program(stand), Program(stand, released(8))) * 2:
+        for program in (Program(stand), Program(stand, released("0.8.0"))) * 2:
             program.do("run --once")
             yield newest_limit(stand)
 
@@ -43,7 +43,7 @@ def test_limits_do_not_alternate_beside_the_previous_release(stand, released, ad
 def test_what_the_previous_release_has_granted_is_not_taken_back(
     stand, released, adopted, advance_clock
 ):
-    Program(stand, released(8)).do("rotate acme")
+    Program(stand, released("0.8.0")).do("rotate acme")
     for _ in range(2):
         for _ in range(3):
             advance_clock(timedelta(days=20))
@@ -71,7 +71,7 @@ def test_the_previous_release_does_not_count_what_an_exempt_application_had_spen
             advance_clock(timedelta(days=20))
             run(stand, "run", "--once")
     advance_clock(-stand.times.shift)  # The release runs at the real time.
-    Program(stand, released(8)).do("run --once")
+    Program(stand, released("0.8.0")).do("run --once")
     assert [key["deleted"] for key in stand.issued().values()] == [True, True, False]
     run(stand, "run", "--once")
     assert newest_limit(stand) == 49

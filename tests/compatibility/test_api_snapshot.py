@@ -22,15 +22,15 @@ SNAPSHOTS = {
 }
 
 REMOVED_ON_PURPOSE = {
-    "1: json: status: leader.": "`leader` is null, as it was without a leader",
-    "1: json: status: targets[].request.": "`request` is null, as it was without one",
-    "1: metrics: rotator_account_keys: kind: all": "CHANGELOG.md names its successor",
-    "1: metrics: rotator_targets: state: disabled": "CHANGELOG.md names its successor",
-    "1: words: ": "CHANGELOG.md names their successors",
+    "0.1.0: json: status: leader.": "`leader` is null, as it was without a leader",
+    "0.1.0: json: status: targets[].request.": "`request` is null, as it was without one",
+    "0.1.0: metrics: rotator_account_keys: kind: all": "CHANGELOG.md names its successor",
+    "0.1.0: metrics: rotator_targets: state: disabled": "CHANGELOG.md names its successor",
+    "0.1.0: words: ": "CHANGELOG.md names their successors",
 }
 """Prefixes of what was removed on purpose, each with its replacement.
 
-From release 2 on, nothing is renamed or removed: keep the old name next to the new one.
+From 0.2.0 on, nothing is renamed or removed: keep the old name next to the new one.
 """
 
 
@@ -42,7 +42,7 @@ def printed_fields(stand: Stand) -> dict[str, set[str]]:
         stdout_lines = stand.call(*command.split(), *words, "--json").stdout.splitlines()
         fields_by_command.setdefault(command, set()).update(fields(json.loads(stdout_lines[-1])))
 
-    restore(stand, "2", "newer")
+    restore(stand, "0.2.0", "newer")
     stand.sandbox.vault.write("rotator/targets/newer", {"schema": 99})
     record_fields("status", "--all")
     record_fields("plan", "--all")

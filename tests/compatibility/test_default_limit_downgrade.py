@@ -12,15 +12,15 @@ def test_0_8_0_works_after_the_rule_has_ended(stand, released):
     assert stand.issued()[key]["disabled"]
     stand.call("keys", "limit", "--default", "none", "--yes")
     for command in (("run", "--once"), ("audit", "verify")):
-        assert stand.run(*command, PYTHONPATH=str(released(8))).returncode == 0
+        assert stand.run(*command, PYTHONPATH=str(released("0.8.0"))).returncode == 0
     assert (stand.issued()[key]["disabled"], stand.issued()[key]["limit"]) == (False, None)
 
 
 def test_0_9_0_keeps_an_exception_whose_name_was_replaced_with_a_hash(stand, released):
     key = make_key(stand, "checkout")
     stand.call("keys", "limit", "--default", "50", "--except", "checkout", "--yes")
-    assert stand.run("run", "--once", PYTHONPATH=str(released(9))).returncode == 2
+    assert stand.run("run", "--once", PYTHONPATH=str(released("0.9.0"))).returncode == 2
     stand.call("keys", "limit", "--remove-exception", "checkout", "--except", key[:12], "--yes")
     other = make_key(stand, "notebook")
-    assert stand.run("run", "--once", PYTHONPATH=str(released(9))).returncode == 0
+    assert stand.run("run", "--once", PYTHONPATH=str(released("0.9.0"))).returncode == 0
     assert [stand.issued()[hash_]["limit"] for hash_ in (key, other)] == [None, 50]

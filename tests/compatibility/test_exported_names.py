@@ -1,4 +1,4 @@
-"""The names in `__all__` of releases 3 and 4 can still be imported from the same module."""
+"""The names in `__all__` of 0.3.0 and 0.4.1 can still be imported from the same module."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ def exported_names(root: Path) -> Iterator[tuple[str, str]]:
                 yield from ((module, name) for name in ast.literal_eval(statement.value))
 
 
-@pytest.mark.parametrize("release", [3, 4])
-def test_every_exported_name_is_importable(released: Callable[[int], Path], release: int) -> None:
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.1"])
+def test_every_exported_name_is_importable(released: Callable[[str], Path], release: str) -> None:
     values = {
         f"{module}.{name}": getattr(import_module(module), name, None)
         for module, name in exported_names(released(release))
@@ -39,9 +39,9 @@ def test_every_exported_name_is_importable(released: Callable[[int], Path], rele
     assert missing == set()
 
 
-def test_a_star_import_gives_every_name_of_release_4(released: Callable[[int], Path]) -> None:
+def test_a_star_import_gives_every_name_of_0_4_1(released: Callable[[str], Path]) -> None:
     missing = []
-    for module, name in exported_names(released(4)):
+    for module, name in exported_names(released("0.4.1")):
         namespace: dict[str, object] = {}
         exec(f"from {module} import *", namespace)  # noqa: S102 - allowed only at module level
         if name not in namespace:
@@ -67,7 +67,7 @@ def test_each_member_alias_names_an_existing_member(class_path: str) -> None:
     assert set(MEMBER_ALIASES[class_path].values()) <= set(dir(resolve_name(class_path)))
 
 
-def test_a_program_for_release_4_can_connect_and_load_its_targets(stand: Stand) -> None:
+def test_a_program_for_0_4_1_can_connect_and_load_its_targets(stand: Stand) -> None:
     from rotator.config import load
     from rotator.wiring import connect
 

@@ -23,7 +23,7 @@ def test_a_key_in_use_stays_enabled_and_is_read_once_beside_the_previous_release
     for _ in range(5):
         free.send(plaintext)
         advance_clock(timedelta(days=1))
-    previous = Program(stand, released(9))
+    previous = Program(stand, released("0.9.0"))
 
     for _ in range(2):
         assert stand.call("run", "--once").exit_code == 3

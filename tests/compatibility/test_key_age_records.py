@@ -12,7 +12,7 @@ from tests.compatibility.stages import Program
 
 @pytest.mark.slow
 def test_the_records_are_written_under_an_older_policy_and_survive_a_downgrade(stand, released):
-    policy = Program(stand, released(7)).run("vault-policy").stdout
+    policy = Program(stand, released("0.7.0")).run("vault-policy").stdout
     rules = re.findall(r'^path "(.+)" \{ capabilities = \[(.+)\] \}$', policy, re.MULTILINE)
     stand.sandbox.vault.add_policy(
         "old", {path: set(re.findall(r"\w+", names)) for path, names in rules}

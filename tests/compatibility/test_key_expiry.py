@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import side_by_side
+from tests.compatibility.history import upgrades_from
 from tests.compatibility.stages import Program
 from tests.support.expiring_keys import (
     DAY,
@@ -24,19 +24,19 @@ ACCESS_CONTINUES = "access continues after"
 
 
 @pytest.mark.parametrize("lifetime", [20 * DAY, 40 * DAY], ids=["short", "long"])
-@pytest.mark.parametrize("release", side_by_side())
+@pytest.mark.parametrize("release", upgrades_from())
 @pytest.mark.slow
 def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_working_key(
     stand: Stand,
-    released: Callable[[int], Path],
+    released: Callable[[str], Path],
     advance_clock: AdvanceClock,
-    release: int,
+    release: str,
     lifetime: timedelta,
 ) -> None:
     serve_expiring_key(stand, lifetime)
     result = Program(stand, released(release)).run("run", "--once")
     assert result.returncode == 0, result.stderr
-    reports_continued_access = release == 3 and lifetime == 20 * DAY
+    reports_continued_access = release == "0.3.0" and lifetime == 20 * DAY
     assert (
         ACCESS_CONTINUES in served_keys_report(stand, code=0, state="ok")
     ) is reports_continued_access

@@ -28,7 +28,7 @@ def earlier(stand, released):
             "from tests.support.clock import shift_system_clock\n"
             f"shift_system_clock(timedelta(seconds={stand.times.shift.total_seconds()}))"
         )
-        result = stand.run(*words, prelude=prelude, PYTHONPATH=str(released(9)))
+        result = stand.run(*words, prelude=prelude, PYTHONPATH=str(released("0.9.0")))
         assert result.returncode == 0, result.stderr
         assert "damaged" not in result.stderr
         return result.stdout

@@ -55,7 +55,7 @@ def test_the_changelog_finds_and_repairs_the_limits_that_lost_their_period(stand
         "unlimited": f"{make_key(stand, limit=None)},,,",
     }
     import_rows(stand, *(f"{name},{row}" for name, row in rows.items()))
-    Program(stand, released(9)).do(f"rotate {' '.join(rows)}")
+    Program(stand, released("0.9.0")).do(f"rotate {' '.join(rows)}")
     run(stand, "customer", "suspend", "paused")
     run(stand, "run", "--once")
     assert sorted(find()) == ["customers/acme 0 lifetime", "customers/paused 20 lifetime"]
@@ -66,7 +66,7 @@ def test_the_changelog_finds_and_repairs_the_limits_that_lost_their_period(stand
     )
     run(stand, "customer", "resume", "paused")
     assert find() == ["customers/paused 20 weekly"]
-    Program(stand, released(9)).do("rotate acme")
+    Program(stand, released("0.9.0")).do("rotate acme")
     run(stand, "rotate", "paused")
     assert limit_of(stand, served("acme"))[1] == "monthly"
     assert limit_of(stand, served("paused")) == (20, "weekly")
@@ -89,7 +89,7 @@ def test_no_warning_repeats_and_no_limit_alternates_beside_0_9_0(capped, release
         capped.sandbox.account.spend(capped.served(), spent)
         receiver.messages.clear()
         limits = set()
-        for program in (Program(capped, released(9)), Program(capped)) * 2:
+        for program in (Program(capped, released("0.9.0")), Program(capped)) * 2:
             program.do("run --once")
             limits.add(limit_of(capped, capped.served())[0])
         text = "\n".join(message["message"] for message in receiver.messages)
@@ -99,9 +99,9 @@ def test_no_warning_repeats_and_no_limit_alternates_beside_0_9_0(capped, release
     assert take_turns(24) == (["100% of its limit: $100 of $100"], {40})
     run(capped, "add", "--name", "billing-api", "--limit", "300", "--yes")
     assert take_turns(0) == ([], {240})
-    assert "limit reached" not in Program(capped, released(9)).run("status").stdout
+    assert "limit reached" not in Program(capped, released("0.9.0")).run("status").stdout
     assert take_turns(60) == (["50% of its limit: $160 of $300"], {240})
-    Program(capped, released(9)).do("rotate billing-api")
+    Program(capped, released("0.9.0")).do("rotate billing-api")
     assert take_turns(0) == ([], {140})
 
 
@@ -113,7 +113,7 @@ def test_repeating_add_restores_what_a_daemon_with_the_old_configuration_has_low
     assert "repeat this command afterwards" in run(capped, *command)
     new_configuration = capped.path.read_text()
     capped.path.write_text(old_configuration)
-    Program(capped, released(9)).do("run --once")
+    Program(capped, released("0.9.0")).do("run --once")
     assert limit_of(capped, capped.served()) == (300, None)
     capped.path.write_text(new_configuration)
     assert "limit in force is $360 lifetime" in run(capped, "check")

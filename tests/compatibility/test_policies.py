@@ -14,8 +14,8 @@ from tests.support.stand import Stand
 
 
 @pytest.mark.slow
-def test_release_4_replaces_a_leaked_key_and_this_version_restores_its_policy(
-    stand: Stand, released: Callable[[int], Path]
+def test_0_4_1_replaces_a_leaked_key_and_this_version_restores_its_policy(
+    stand: Stand, released: Callable[[str], Path]
 ) -> None:
     account, first = stand.sandbox.account, adopt(stand, tags=TAGS)
     account.add_guardrail(first)
@@ -23,7 +23,7 @@ def test_release_4_replaces_a_leaked_key_and_this_version_restores_its_policy(
     output(stand, "rotate", "app")
     leaked = newest(stand)["hash"]
 
-    result = Program(stand, released(4)).run("rotate", "app", "--compromised", "--yes")
+    result = Program(stand, released("0.4.1")).run("rotate", "app", "--compromised", "--yes")
 
     assert result.returncode == 0, result.stderr
     assert not account.works(leaked)

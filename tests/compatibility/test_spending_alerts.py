@@ -18,7 +18,7 @@ def test_a_forecast_that_0_8_0_does_not_share_is_sent_once(stand, receiver, rele
     stand.sandbox.account.set_deleted(key)
     stand.times.shift += timedelta(days=2)
     stand.call("run", "--once")
-    assert stand.run("run", "--once", PYTHONPATH=str(released(8))).returncode == 0
+    assert stand.run("run", "--once", PYTHONPATH=str(released("0.8.0"))).returncode == 0
     stand.call("run", "--once")
     assert ["credits" in message["message"] for message in receiver.messages] == [True]
 

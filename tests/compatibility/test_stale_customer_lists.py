@@ -13,7 +13,7 @@ from tests.support.stand import Stand
 
 pytestmark = pytest.mark.full  # Later releases detect stale customer lists.
 
-Released = Callable[[int], Path]
+Released = Callable[[str], Path]
 
 FIRST = {name: {"state": "active"} for name in ("acme", "beta", "gamma")}
 CHANGES = ("member suspend acme", "member end beta")
@@ -24,9 +24,9 @@ def disabled_customers(stand: Stand) -> set[str]:
     return {key["name"].split("/")[-2] for key in stand.issued().values() if key["disabled"]}
 
 
-@pytest.mark.parametrize("release", [2, 3])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
 def test_a_list_counts_as_stale_only_after_this_version_has_seen_two_changes(
-    stand: Stand, released: Released, release: int
+    stand: Stand, released: Released, release: str
 ) -> None:
     stand.write([], more=GROUP)
     earlier, today, vault = Program(stand, released(release)), Program(stand), stand.sandbox.vault

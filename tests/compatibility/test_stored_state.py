@@ -46,8 +46,8 @@ def documents_of(releases: Iterable[str], folder: str = "") -> dict[str, Any]:
     }
 
 
-LEDGERS = documents_of(["1", "2"], "targets")
-IN_CURRENT_FORMAT = documents_of(release for release in RELEASES_WITH_STATE if release != "1")
+LEDGERS = documents_of(["0.1.0", "0.2.0"], "targets")
+IN_CURRENT_FORMAT = documents_of(release for release in RELEASES_WITH_STATE if release != "0.1.0")
 ROSTERS = documents_of(RELEASES_WITH_STATE, "groups")
 AUDIT_TRAILS = sorted(str(file.relative_to(FIXTURES)) for file in FIXTURES.glob("*/*.jsonl"))
 
@@ -63,8 +63,8 @@ def objects(value: Any, path: str = "") -> Iterator[tuple[str, ...]]:
             yield from objects(inner, f"{path}[]")
 
 
-KNOWN_TO_RELEASE_2 = {
-    node for ledger in documents("2", "targets/").values() for node in objects(ledger)
+KNOWN_TO_0_2_0 = {
+    node for ledger in documents("0.2.0", "targets/").values() for node in objects(ledger)
 }
 """Later fields are omitted while they have their default, because a release rejects unknown fields."""
 
@@ -76,9 +76,9 @@ def test_a_ledger_can_be_changed_without_gaining_a_field(file: str) -> None:
     written = encode_ledger(changed)
     assert decode_ledger(written) == changed
     for key in (written["served"], *written["retiring"]):
-        # Only keys from release 1 have `limit_kept`.
-        assert key is None or key.pop("limit_kept", False) is file.startswith("1/")
-    assert set(objects(written)) - KNOWN_TO_RELEASE_2 == set()
+        # Only keys from 0.1.0 have `limit_kept`.
+        assert key is None or key.pop("limit_kept", False) is file.startswith("0.1.0/")
+    assert set(objects(written)) - KNOWN_TO_0_2_0 == set()
     assert written["schema"] == 2
 
 
@@ -120,7 +120,7 @@ def round_trip(file: str, document: Any) -> Any:
 
 
 @pytest.mark.parametrize("file", IN_CURRENT_FORMAT)
-def test_documents_from_release_2_on_are_unchanged_by_a_round_trip(file: str) -> None:
+def test_documents_from_0_2_0_on_are_unchanged_by_a_round_trip(file: str) -> None:
     assert (
         json.loads(json.dumps(round_trip(file, IN_CURRENT_FORMAT[file]))) == IN_CURRENT_FORMAT[file]
     )
@@ -156,8 +156,8 @@ def test_this_version_continues_with_the_state_of_each_release(stand: Stand, rel
     assert f"/{installation}/new/" in stand.issued()[stand.served("new")]["name"]
 
 
-def test_customers_of_release_2_keep_their_settings_and_can_be_changed(stand: Stand) -> None:
-    restore(stand, "2")
+def test_customers_of_0_2_0_keep_their_settings_and_can_be_changed(stand: Stand) -> None:
+    restore(stand, "0.2.0")
 
     def members() -> dict[str, tuple[str, float]]:
         customers = stand.document("member", "list")["members"]

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import PREVIOUS, HistoryMissingError, side_by_side, unpack
+from tests.compatibility.history import PREVIOUS, HistoryMissingError, unpack, upgrades_from
 from tests.compatibility.stages import FIRST, QUICK, STAGES, TARGETS, Program, UpgradeScenario
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, eventually
 
-Released = Callable[[int], Path]
+Released = Callable[[str], Path]
 
 PRINT_SOURCE_PATH = "import rotator; print(rotator.__file__)"
 
@@ -36,11 +36,13 @@ def test_without_the_history_the_error_says_how_to_get_it(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", side_by_side())
+@pytest.mark.parametrize("release", upgrades_from())
 def test_an_upgrade_finishes_every_stage_without_a_failed_application_call(
-    stand: Stand, released: Released, release: int
+    stand: Stand, released: Released, release: str
 ) -> None:
-    hand_over(stand, Program(stand, released(release)), Program(stand), from_release_1=release == 1)
+    hand_over(
+        stand, Program(stand, released(release)), Program(stand), from_0_1_0=release == "0.1.0"
+    )
 
 
 @pytest.mark.slow
@@ -48,13 +50,13 @@ def test_an_upgrade_finishes_every_stage_without_a_failed_application_call(
 def test_a_downgrade_finishes_every_stage_without_a_failed_application_call(
     stand: Stand, released: Released
 ) -> None:
-    hand_over(stand, Program(stand), Program(stand, released(PREVIOUS)), from_release_1=False)
+    hand_over(stand, Program(stand), Program(stand, released(PREVIOUS)), from_0_1_0=False)
 
 
-def hand_over(stand: Stand, before: Program, after: Program, *, from_release_1: bool) -> None:
+def hand_over(stand: Stand, before: Program, after: Program, *, from_0_1_0: bool) -> None:
     """Let `before` leave a target in each stage, and check that `after` finishes them all."""
     scenario = UpgradeScenario(
-        stand, 'lease = "1s"' if from_release_1 else 'watch = "1s"', not from_release_1
+        stand, 'lease = "1s"' if from_0_1_0 else 'watch = "1s"', not from_0_1_0
     )
     daemon = scenario.begin(before)
     with scenario.applications() as calling:
@@ -64,7 +66,7 @@ def hand_over(stand: Stand, before: Program, after: Program, *, from_release_1: 
         scenario.bring_to_stages(before, daemon)
         stages = {name: stage for name, stage in STAGES.items() if name in scenario.all_targets}
         assert after.stages() == stages
-        assert from_release_1 or before.stages() == stages
+        assert from_0_1_0 or before.stages() == stages
 
         scenario.configure(QUICK, *TARGETS, FIRST)
         after.do(
@@ -81,7 +83,7 @@ def hand_over(stand: Stand, before: Program, after: Program, *, from_release_1: 
         )
         after.start("run")
         eventually(lambda: not scenario.unfinished(), "the end of all old keys", 240)
-        if from_release_1:
+        if from_0_1_0:
             # Without `watch`, only a resync's key listing finds the interrupted rotation's key.
             after.run("run", "--once")
             eventually(lambda: not scenario.unfinished(), "the end of the interrupted key", 240)
@@ -115,9 +117,9 @@ def test_the_previous_release_skips_a_ledger_with_an_unknown_field_and_rotates_t
     assert stand.served("other") != before[1]
 
 
-@pytest.mark.parametrize("release", side_by_side())
+@pytest.mark.parametrize("release", upgrades_from())
 def test_after_the_upgrade_a_key_with_text_around_it_is_rotated_and_the_text_stays(
-    stand: Stand, released: Released, release: int
+    stand: Stand, released: Released, release: str
 ) -> None:
     names = ("alone", "wrapped")
     stand.write(names)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import side_by_side
+from tests.compatibility.history import upgrades_from
 from tests.compatibility.stages import Program
 from tests.support.stand import CALM, Stand
 
@@ -18,10 +18,10 @@ def upgrade_details(stand: Stand) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "release", [*side_by_side([1, 2]), pytest.param(3, marks=pytest.mark.slow)]
+    "release", [*upgrades_from(["0.1.0", "0.2.0"]), pytest.param("0.3.0", marks=pytest.mark.slow)]
 )
 def test_check_names_a_key_embedded_in_text_until_this_version_has_adopted_it(
-    stand: Stand, released: Callable[[int], Path], release: int
+    stand: Stand, released: Callable[[str], Path], release: str
 ) -> None:
     stand.write(("quoted", "plain"), CALM)
     stand.put(f'"{stand.make_key()}"\n', "quoted")

@@ -458,7 +458,7 @@ class Installation:
         ledger = self.ledger(target)
         return (
             ledger is not None
-            and ledger.get("claim", ledger.get("pending")) is None  # "pending" in release 1
+            and ledger.get("claim", ledger.get("pending")) is None  # "pending" in 0.1.0
             and not ledger["retiring"]
             and ledger["served"] is not None
             and ledger["served"]["hash"] == self.served(target).hash

@@ -13,7 +13,7 @@ from tests.e2e.new_prices import RunOptions, run_plan_limit_scenario
 
 @pytest.mark.full
 def test_a_new_plan_limit_reaches_every_key_and_the_previous_release_does_not_revert_it(
-    vault_binary: Path, tmp_path: Path, released: Callable[[int], Path]
+    vault_binary: Path, tmp_path: Path, released: Callable[[str], Path]
 ) -> None:
     options = RunOptions(40, writes_per_minute=6000, heartbeat="1s", watch="2s", timeout=60)
     problems = run_plan_limit_scenario(options, vault_binary, released(PREVIOUS), tmp_path, print)

@@ -13,7 +13,7 @@ OLD_FIELDS = {
     "first_broken", "problems[].where", "tears", "open", "files",
     *(f"chains[].{field}" for field in ("first_line", "first_seq", "last_seq", "first_ts", "last_ts", "prev", "start")),
 }  # fmt: skip
-"""Fields that exist only for scripts written for release 1. The samples omit them."""
+"""Fields that exist only for scripts written for 0.1.0. The samples omit them."""
 
 
 def assert_same_shape(real: Any, shown: Any, location: str = "") -> None:

@@ -209,7 +209,7 @@ def test_one_secret_that_fails_stops_no_other_target(stand: Stand) -> None:
 
 
 def test_an_alert_is_identified_by_its_kind_and_not_by_its_text() -> None:
-    """This includes an alert that was sent by release 3, which identified it by its text."""
+    """This includes an alert that was sent by 0.3.0, which identified it by its text."""
     first, second = "a, b and 11 more", "a, b and 12 more"
     observations = [
         {"*customers": AlertSet(NOW, {"idle": summary}, {"idle": summary})}
@@ -222,4 +222,4 @@ def test_an_alert_is_identified_by_its_kind_and_not_by_its_text() -> None:
     assert older["*customers"].keys() == {
         "idle",
         first,
-    }  # The text is kept so that a release 3 daemon does not send the alert again.
+    }  # The text is kept so that a 0.3.0 daemon does not send the alert again.

@@ -150,6 +150,6 @@ def test_the_previous_release_delivers_an_undelivered_alert_and_ends_the_warning
     receiver.status = 404
     run(**REJECTED_KEY)
     receiver.status = 200
-    stand.run("run", "--once", PYTHONPATH=str(released(8)), **REJECTED_KEY)
+    stand.run("run", "--once", PYTHONPATH=str(released("0.8.0")), **REJECTED_KEY)
     assert len(receiver.messages) == 1
     assert stand.document("status")["undelivered_alert"] is None

@@ -337,7 +337,7 @@ def test_a_valid_but_suspicious_setting_is_a_warning(change: tuple[str, str], wa
     assert read(MINIMAL.replace(*change)).warnings == (warning,)
 
 
-def test_an_obsolete_setting_of_release_1_is_accepted_with_a_warning() -> None:
+def test_an_obsolete_setting_of_0_1_0_is_accepted_with_a_warning() -> None:
     config = read(MINIMAL + '[daemon]\nworkers = 2\nlease = "60s"')
     (warning,) = config.warnings
     assert warning == "config.toml:13: daemon.lease: is obsolete and has no effect: remove it"

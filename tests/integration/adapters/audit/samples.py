@@ -77,7 +77,7 @@ def attention_event(detail: str = "The old key is still in use.") -> TargetAtten
 
 
 def seal(torn: bytes) -> TornLineSealed:
-    """Return the event that release 1 wrote after a line that a crash had truncated."""
+    """Return the event that 0.1.0 wrote after a line that a crash had truncated."""
     return TornLineSealed(
         phase=Phase.OUTCOME,
         op="4be1c0de4be1c0de/seal",

@@ -86,10 +86,10 @@ def test_a_second_process_continues_the_same_chain(path: Path, clock: TickingClo
     assert verify_paths(path).findings == ()
 
 
-def test_processes_continue_the_chain_after_an_overlong_line_from_release_1(
+def test_processes_continue_the_chain_after_an_overlong_line_from_0_1_0(
     path: Path, clock: TickingClock
 ) -> None:
-    """Release 1 wrote texts of up to 1,000 characters, and each may need six bytes."""
+    """0.1.0 wrote texts of up to 1,000 characters, and each may need six bytes."""
     line = encode_trail((attention_event("$"),)).replace(b"$", b"\\u6f22" * 1000)
     assert len(line) > MAX_LINE_BYTES
     path.write_bytes(line)

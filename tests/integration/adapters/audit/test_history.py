@@ -267,20 +267,20 @@ def test_daemon_start_and_stop_produce_entries() -> None:
     ("release", "name", "expected"),
     [
         (
-            1,
+            "0.1.0",
             "in-grace",
             ["first key: f9b6e1f0227c", "replaced by root@vm: f9b6e1f0227c -> 505fa552ae8e"],
         ),
-        (2, "customers/acme", ["first key: ffad751d012b"]),
+        ("0.2.0", "customers/acme", ["first key: ffad751d012b"]),
         (
-            2,
+            "0.2.0",
             "billing-api",
             ["first key: cfb1f70aab42", "replaced by root@vm: cfb1f70aab42 -> 124127a58030"],
         ),
     ],
 )
 def test_audit_trails_of_earlier_releases_produce_the_expected_entries(
-    release: int, name: str, expected: list[str]
+    release: str, name: str, expected: list[str]
 ) -> None:
     lines = (fixtures_of(release) / "audit.jsonl").read_text().splitlines()
     entries = merge_related_entries(build_history_entries(map(json.loads, lines)), {})

@@ -147,7 +147,7 @@ def test_the_digest_of_any_line_is_accepted_as_an_expected_head() -> None:
     assert finding_kinds(verify_contents(heads=heads[:1])) == [(":0", AuditFindingKind.CUT)]
 
 
-# --- a torn line that release 1 sealed ------------------------------------------------------------
+# --- a torn line that 0.1.0 sealed ------------------------------------------------------------
 
 
 def sealed(torn: bytes, above: bytes | None = None) -> bytes:

@@ -107,10 +107,10 @@ def test_access_ends_on_the_configured_day(
 
 
 @pytest.mark.slow
-def test_check_reports_access_that_release_3_would_have_let_expire(
+def test_check_reports_access_that_0_3_0_would_have_let_expire(
     stand: Stand, advance_clock: AdvanceClock
 ) -> None:
-    """Release 3 marked the key as temporary in the ledger. The next key has no such mark."""
+    """0.3.0 marked the key as temporary in the ledger. The next key has no such mark."""
     ends = serve_expiring_key(stand, 20 * DAY)
     stand.call("run", "--once")
     ledger = stand.sandbox.vault.read("rotator/targets/billing-api")["data"]

@@ -78,7 +78,7 @@ def test_a_management_key_that_cannot_be_read_is_not_blamed_on_openrouter(stand:
     assert "env NOT_THERE: is not set" in first_line
 
 
-def test_a_key_from_release_1_is_shown_as_keeping_its_limit() -> None:
+def test_a_key_from_0_1_0_is_shown_as_keeping_its_limit() -> None:
     for kept in (True, False):
         lines = shown(KeySettings(limit=50.0), limit_kept=kept)
         assert ("not enforced yet" in lines.get("note", "")) is kept

@@ -19,7 +19,7 @@ from tests.support.stand import DUE, Stand, eventually
 
 PAGE = ROOT / "docs" / "json.md"
 CHANGES = (ROOT / "CHANGELOG.md").read_text()
-FIRST_RELEASE = json.loads((fixtures_of("1") / "api.json").read_text())
+FIRST_RELEASE = json.loads((fixtures_of("0.1.0") / "api.json").read_text())
 RENAMED_VALUES = [
     row.split(" | ")
     for row in re.findall(
@@ -118,7 +118,7 @@ def test_a_due_target_shows_what_would_be_done(stand: Stand) -> None:
     assert eventually(change, "it is due") == SHOWN["plan"]["targets"][0]["change"]
 
 
-def test_each_enum_value_of_release_1_exists_or_is_documented_as_replaced() -> None:
+def test_each_enum_value_of_0_1_0_exists_or_is_documented_as_replaced() -> None:
     old = {word for row in RENAMED_VALUES for word in re.findall(r"`(\w+)`", row[1])}
     for kind, released in FIRST_RELEASE["words"].items():
         assert set(released) - set(api_snapshot.enum_values(*api_snapshot.WORDS[kind])) <= old, kind

@@ -158,7 +158,7 @@ def test_writing_a_plan_removes_the_individual_limit_and_policy() -> None:
     assert merge_settings(written, {"limit": 8}) == {**written, "limit": 8}
 
 
-def test_the_roster_stores_resolved_plan_settings_for_release_2_and_round_trips() -> None:
+def test_the_roster_stores_resolved_plan_settings_for_0_2_0_and_round_trips() -> None:
     roster = sync_in_order({"acme": {"plan": "pro"}}).roster
     raised = sync_roster(
         SOLD,

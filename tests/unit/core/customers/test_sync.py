@@ -391,7 +391,7 @@ def test_a_default_that_an_earlier_release_accepted_keeps_its_effect_until_it_ch
 
 
 @pytest.mark.parametrize("period", ["never", "default"])
-def test_the_roster_omits_limit_reset_values_that_release_2_cannot_read(period: str) -> None:
+def test_the_roster_omits_limit_reset_values_that_0_2_0_cannot_read(period: str) -> None:
     roster = sync_in_order({"acme": {"limit_reset": period}}).roster
     document = json.loads(json.dumps(encode_roster(roster)))
     assert "limit_reset" not in document["members"]["acme"]

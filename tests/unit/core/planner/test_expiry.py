@@ -97,7 +97,7 @@ def test_a_configured_lifetime_decides(life: timedelta, ends: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    "made", [{}, {"lifetime_kept": True, "temporary": True}], ids=["a setting", "release 3"]
+    "made", [{}, {"lifetime_kept": True, "temporary": True}], ids=["a setting", "0.3.0"]
 )
 def test_an_expiry_that_came_from_an_end_date_is_not_inherited_as_a_lifetime(
     made: dict[str, Any],
@@ -113,7 +113,7 @@ def test_an_expiry_that_came_from_an_end_date_is_not_inherited_as_a_lifetime(
 @pytest.mark.parametrize(
     "found",
     [{"claimed_at": None}, {"minted_by_us": True, "temporary": True}],
-    ids=["before the first look", "as release 3 promised"],
+    ids=["before the first look", "as 0.3.0 promised"],
 )
 @pytest.mark.parametrize("gone", [False, True], ids=["expired", "gone"])
 def test_access_that_has_ended_stays_ended_and_is_reported(

@@ -1,4 +1,4 @@
-"""Release 4's `Command` class still performs every operation."""
+"""0.4.1's `Command` class still performs every operation."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from rotator.engine.commands import Command
 from tests.unit.engine.harness import EngineHarness
 
 
-def test_every_method_of_release_4_performs_its_operation() -> None:
+def test_every_method_of_0_4_1_performs_its_operation() -> None:
     harness = EngineHarness()
     harness.run()
     first = harness.served_hash()

@@ -1,4 +1,4 @@
-"""JSON fields, options and commands that scripts written for release 1 rely on."""
+"""JSON fields, options and commands that scripts written for 0.1.0 rely on."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_retire_has_the_disabled_keys_as_retired(stand: Stand) -> None:
     assert stand.document("retire", "billing-api")["retired"] == [old]
 
 
-def test_audit_verify_keeps_the_json_fields_of_release_1(
+def test_audit_verify_keeps_the_json_fields_of_0_1_0(
     stand: Stand,
 ) -> None:
     stand.call("run", "--once")

@@ -1,4 +1,4 @@
-"""Release 1 set limits on new keys only, so an upgrade must not limit the keys that are in use."""
+"""0.1.0 set limits on new keys only, so an upgrade must not limit the keys that are in use."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from tests.unit.engine.year import Year
 pytestmark = pytest.mark.slow
 
 AT = datetime(2026, 12, 22, 15, tzinfo=UTC)
-"""When the new release starts, a few minutes after release 1 wrote its ledger."""
+"""When the new release starts, a few minutes after 0.1.0 wrote its ledger."""
 
 MONTH_ENDS = datetime(2026, 12, 31, 23, tzinfo=UTC)
-LEDGER = documents("1")["targets/in-grace"]
+LEDGER = documents("0.1.0")["targets/in-grace"]
 TARGET = target(
     policy=replace(POLICY, every=timedelta(days=3)),
     key=KeySettings(limit=10.0, limit_reset="monthly"),
@@ -30,7 +30,7 @@ TARGET = target(
 
 
 class Upgraded(Year):
-    """A target that was upgraded from release 1, with a served key and two keys in grace."""
+    """A target that was upgraded from 0.1.0, with a served key and two keys in grace."""
 
     def __init__(
         self,
@@ -91,14 +91,14 @@ def test_from_the_next_rotation_on_the_target_has_its_limit() -> None:
     assert 10.0 <= later <= 10.0 + 1.0 * installation.longest_poll_gap / timedelta(hours=1)
 
 
-def test_a_release_1_key_is_not_disabled_for_exceeding_the_configured_limit() -> None:
+def test_a_0_1_0_key_is_not_disabled_for_exceeding_the_configured_limit() -> None:
     installation = Upgraded(None, over_limit=OverLimitAction.DISABLE)
     installation.run_until(AT + timedelta(days=2))
     assert installation.account.works(installation.old[0])
     assert installation.actual_spending() == installation.attempted_spending()
 
 
-def test_a_release_1_key_triggers_a_warning_before_it_exhausts_its_own_limit() -> None:
+def test_a_0_1_0_key_triggers_a_warning_before_it_exhausts_its_own_limit() -> None:
     installation = Upgraded(10.0, (6.0, 7.0, 0.0))
     installation.run_until(AT + timedelta(days=1))
     ledger = installation.harness.ledger()
@@ -107,7 +107,7 @@ def test_a_release_1_key_triggers_a_warning_before_it_exhausts_its_own_limit() -
     assert (ledger.warned.share, ledger.warned.limit) == (50, 10.0)
 
 
-def test_the_spending_of_a_release_1_key_is_in_the_reports() -> None:
+def test_the_spending_of_a_0_1_0_key_is_in_the_reports() -> None:
     installation = Upgraded(None)
     installation.run_until(MONTH_ENDS)
     keys = {key.hash: key for key in installation.daemon.context.issuer.list_keys(None)}
