@@ -201,7 +201,7 @@ def _change_limit(
         # `keys enable` would be unsafe advice, because it also enables a key that was revoked.
         echo(
             "The key is still disabled. If its limit was the only reason, the next run enables it. "
-            "To do that now, run `rotator run --once`."
+            f"To do that now, run `{format_command('run', '--once')}`."
         )
     if is_in_doubt:
         previous = format_amount(before.limit, before.limit_reset)
@@ -230,7 +230,8 @@ def _change_rule(
     has_ended = result.rule == KeyRule()
     echo(f"{'Removed the rule from' if has_ended else 'Saved the rule in'} {config.source}.")
     if not result.has_run and not has_ended:
-        echo("New keys are covered only while rotator runs. Run `rotator service install`.")
+        command = format_command("service", "install")
+        echo(f"New keys are covered only while rotator runs. Run `{command}`.")
     elif result.has_run and config.vault is not None:
         echo("If rotator also runs with a copy of that file, update the copy.")
     if is_in_doubt:

@@ -29,7 +29,7 @@ def test_a_higher_limit_says_how_a_disabled_key_works_again(stand: Stand, is_rev
     assert "run --once" not in set_limit(stand, key, "55/day")
     output = set_limit(stand, key, "100/day")
     assert "disabled" in output
-    assert "rotator run --once" in output
+    assert f"rotator --config {stand.path} run --once" in output
     stand.call("run", "--once")
     assert stand.issued()[key]["disabled"] is is_revoked
     assert ("disabled" in set_limit(stand, key, "200/day")) is is_revoked
@@ -43,7 +43,7 @@ def test_a_default_without_a_period_shows_how_to_give_one(stand: Stand) -> None:
 def test_status_says_that_limits_need_a_schedule(stand: Stand) -> None:
     stand.write(())
     make_key(stand, "colleague")
-    set_limit(stand, "--default", "50/day")
+    assert f"{stand.path} service install`" in set_limit(stand, "--default", "50/day")
     lines = stand.call("status").stdout.splitlines()
     (advice,) = (line for line in lines if "service install" in line)
     assert "spending" in advice
