@@ -28,6 +28,7 @@ from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.byok import build_byok_alerts
 from rotator.core.spending.thresholds import build_limit_alert
 from rotator.engine.context import Context
+from rotator.engine.customers.registry import UNREADABLE_SUFFIX
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.storage.incidents import read_incidents
 from rotator.errors import AuditUnavailableError, ConfigurationError, ServiceError
@@ -59,12 +60,16 @@ def collect_alerts(
         store_title: what messages call the store.
     """
     now = context.clock.now()
-    roster_alerts = {name: text for text, name in roster_warnings.items()}
+    warnings = {name: text for text, name in roster_warnings.items()}
+    unreadable = {name: text for name, text in warnings.items() if name.endswith(UNREADABLE_SUFFIX)}
+    roster_alerts = {name: text for name, text in warnings.items() if name not in unreadable}
     recovery = f"{capitalize_first(store_title)} is available again, and rotator has resumed work"
     return {
         f"{GLOBAL_SUBJECT_PREFIX}customers": AlertSet(
             now, roster_alerts, legacy_names=roster_alerts
         ),
+        # Under the subject above, a 0.10.0 replica would resolve these alerts at every heartbeat.
+        f"{GLOBAL_SUBJECT_PREFIX}unreadable customers": AlertSet(now, unreadable),
         STORE_SUBJECT: AlertSet(now, resolved_message=recovery),
         f"{GLOBAL_SUBJECT_PREFIX}question": AlertSet(now),  # answered, or we would not be running
         **collect_audit_alerts(context),

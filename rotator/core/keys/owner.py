@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 
@@ -34,12 +34,14 @@ class KeyOwner:
         target: the target's name, or None if the key is unknown.
         deleted_at: when rotator deleted the key, or None.
         is_unmanaged: whether no target, here or in another installation, will change the key.
+        is_unreadable: whether the target could not be read, so that it may be serving the key.
     """
 
     role: KeyRole
     target: str | None = None
     deleted_at: datetime | None = None
     is_unmanaged: bool = field(default=False, compare=False)
+    is_unreadable: bool = field(default=False, compare=False, kw_only=True)
 
 
 UNKNOWN_OWNER = KeyOwner(KeyRole.UNKNOWN, is_unmanaged=True)
@@ -98,7 +100,10 @@ class KeyOwners:
 
     def find_owner(self, key: IssuedKey) -> KeyOwner:
         """Return a key's owner from the index or, failing that, from the key's marker."""
-        return self.known.get(key.hash) or classify_key(key, self.installation)
+        owner = self.known.get(key.hash) or classify_key(key, self.installation)
+        if owner.role is KeyRole.LEFT_BEHIND and owner.target in self.unreadable_targets:
+            return replace(owner, is_unreadable=True)
+        return owner
 
 
 def describe_owner(owner: KeyOwner | None) -> str:
@@ -107,7 +112,7 @@ def describe_owner(owner: KeyOwner | None) -> str:
         return "unknown"
     notes = {
         KeyRole.OLD: " (old key)",
-        KeyRole.LEFT_BEHIND: " (left behind)",
+        KeyRole.LEFT_BEHIND: " (could not be read)" if owner.is_unreadable else " (left behind)",
         KeyRole.OF_ANOTHER: " (another installation)",
     }
     return owner.target + notes.get(owner.role, "")

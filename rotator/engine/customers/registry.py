@@ -24,6 +24,9 @@ from rotator.engine.customers.editor import (
 from rotator.engine.customers.sync import read_customer_list, sync_customer_list
 from rotator.errors import ServiceError
 
+UNREADABLE_SUFFIX = " unreadable"
+"""The end of the id of each warning from `CustomerRegistry.unreadable_warnings`."""
+
 
 class CustomerRegistry:
     """The configured groups, with the last synced state of each of their customer lists.
@@ -158,7 +161,7 @@ class CustomerRegistry:
         """Return a warning for each list whose last sync failed, in the form of `warnings`."""
         effect = "cannot be loaded, so its sign-ups and suspensions are not applied"
         return {
-            f"{group.name}: {path} {effect}: {error}": f"{group.name} {path} unreadable"
+            f"{group.name}: {path} {effect}: {error}": f"{group.name} {path}{UNREADABLE_SUFFIX}"
             for group in self._groups
             for path in group.members
             if (error := self._errors.get((group.name, path)))

@@ -102,12 +102,21 @@ def write_liveness(
         if is_another_running and not is_ready:
             return LivenessResult(audit_error)
         # A process that has rejected no reload must not hide that another daemon has.
-        reports_reload = is_daemon and (bool(reload_error) or not is_another_running)
+        would_hide_reload = (
+            is_another_running
+            and previous is not None
+            and bool(previous.reload_error)
+            and not reload_error
+        )
+        has_same_config = (
+            previous is not None
+            and previous.rules_digest == rules_digest
+            and previous.reload_error == reload_error
+        )
         is_unchanged = (
             previous is not None
             and previous.can_write_audit == can_write_audit
-            and previous.rules_digest == rules_digest
-            and (previous.reload_error == reload_error or not reports_reload)
+            and (has_same_config or would_hide_reload)
             and (previous.holder == context.identity.holder or not takes_over)
         )
         if previous is not None and is_unchanged and previous.is_healthy(now):

@@ -8,6 +8,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.notify import Notifier
+from rotator.core.model.alerts import AlertSet
+from rotator.daemon.alert_dispatcher import AlertDispatcher
 from rotator.daemon.jobs import Job
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import NotificationLoop
@@ -79,6 +81,16 @@ def test_a_rejected_reload_is_shown_until_a_reload_is_accepted(
         assert "has accepted" in sent[1]
 
 
+def test_a_single_run_with_the_edited_file_does_not_hide_a_rejected_reload(stand):
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        stand.write(policy='every = "77d"', more=NOTIFY + HOOK)
+        daemon.reload()
+        run_and_notify(daemon, Job.LIVENESS)
+        stand.call("run", "--once")
+        assert stand.document("status")["reload_error"] == "a change of hook needs a restart"
+
+
 @pytest.mark.slow
 def test_a_replica_does_not_hide_a_rejected_reload_and_a_stop_ends_it(stand):
     with running(stand) as replica:
@@ -126,6 +138,19 @@ def test_an_unreadable_customer_list_is_reported_once_unless_the_store_is_down(s
         assert count_problems(web_views(daemon)[1])["STORE_UNAVAILABLE"] == 1
 
 
+def test_an_older_replica_does_not_resolve_the_alert_about_an_unreadable_list(stand, sent):
+    stand.write([], more=NOTIFY + GROUP)
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        fail(stand, "*data/customers")
+        run_and_notify(daemon, Job.CUSTOMER_SYNC)
+        context = daemon.state.context
+        seen_by_0_10 = {"*customers": AlertSet(context.clock.now())}
+        AlertDispatcher(Notifier(list), "test").send_new_alerts(context, seen_by_0_10)
+        run_and_notify(daemon, Job.CUSTOMER_SYNC)
+    assert len(sent) == 1
+
+
 def test_a_single_run_notifies_about_an_unreadable_customer_list(stand, sent):
     stand.write([], more=NOTIFY + GROUP)
     fail(stand, "*data/customers")
@@ -144,6 +169,23 @@ def test_a_denied_secret_is_reconciled_once_and_its_key_is_no_orphan(stand):
         assert registry.failures()["billing-api"].count == 1
         run_and_notify(daemon, Job.RESYNC)
     assert [event["orphans"] for event in stand.events() if event["event"] == "resync"] == [0, 0]
+
+
+def test_the_key_of_an_unusable_ledger_is_no_orphan(stand):
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        ledgers = daemon.state.context.ledgers
+        name = "targets/billing-api"
+        ledgers.write(name, {"schema": 999}, ledgers.read(name).version)
+        run_and_notify(daemon, Job.RESYNC)
+        assert daemon.state.registry.report("billing-api").status.state == "unreadable"
+    assert [event["orphans"] for event in stand.events() if event["event"] == "resync"] == [0, 0]
+
+
+def test_keys_does_not_call_the_key_of_an_unreadable_target_left_behind(stand):
+    stand.call("run", "--once")
+    fail(stand, "*/apps/billing-api")
+    assert "billing-api (could not be read)" in stand.call("keys").stdout
 
 
 def test_a_disabled_key_stays_a_problem_while_the_keys_cannot_be_listed(stand, sent):
