@@ -171,6 +171,16 @@ def test_a_denied_secret_is_reconciled_once_and_its_key_is_no_orphan(stand):
     assert [event["orphans"] for event in stand.events() if event["event"] == "resync"] == [0, 0]
 
 
+def test_a_denied_poll_queues_its_target_only_once(stand, monkeypatch):
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        queued = []
+        monkeypatch.setattr(daemon._reconciler, "enqueue", queued.append)
+        fail(stand, "*/apps/billing-api")
+        run_and_notify(daemon, Job.SECRETS, Job.SECRETS)
+    assert queued == ["billing-api"]
+
+
 def test_the_key_of_an_unusable_ledger_is_no_orphan(stand):
     with running(stand) as daemon:
         wait_until_resynced(daemon)
@@ -200,7 +210,12 @@ def test_a_disabled_key_stays_a_problem_while_the_keys_cannot_be_listed(stand, s
 
 @pytest.mark.usefixtures("fixed_date", "advance_clock")
 @pytest.mark.parametrize("problem", ["was disabled", "drain deadline"])
-def test_a_rejected_management_key_does_not_repeat_an_open_alert(stand, sent, problem):
+@pytest.mark.parametrize(
+    "fault",
+    [{"api": "openrouter", "status": 401}, {"path": "*/apps/billing-api"}],
+    ids=["management key", "secret"],
+)
+def test_a_rejected_request_does_not_repeat_an_open_alert(stand, sent, problem, fault):
     stand.write(policy='every = "365d"', more=NOTIFY)
     stand.call("run", "--once")
     key = stand.served()
@@ -213,7 +228,7 @@ def test_a_rejected_management_key_does_not_repeat_an_open_alert(stand, sent, pr
         stand.times.shift += timedelta(hours=2)
         stand.sandbox.account.spend(key, 0.01)
         if is_rejected:
-            fail(stand, api="openrouter", status=401)
+            fail(stand, **fault)
         stand.call("run", "--once")
         stand.sandbox.faults.clear()
     assert "\n".join(sent).count(problem) == 1, sent
