@@ -94,6 +94,19 @@ def test_the_headline_summarizes_the_fleet(
     assert page.all("title")[0].text.startswith(headline)
 
 
+@pytest.mark.parametrize(
+    ("bad", "headline", "tone"),
+    [
+        (0, "The last configuration reload failed", "wait"),
+        (1, "1 of 3 targets needs attention", "bad"),
+    ],
+)
+def test_the_headline_is_not_green_after_a_rejected_reload(bad, headline, tone, clock) -> None:
+    page = render_page(fleet(3, bad=bad), clock, reload_error="a change of hook needs a restart")
+    assert page.one("h1").text == headline
+    assert tone in page.one("section", "verdict").classes
+
+
 def test_unobserved_targets_are_shown_as_neither_healthy_nor_failing(
     clock: FakeClock,
 ) -> None:
