@@ -67,11 +67,14 @@ def reload_config(
         _reject_reload(state, (f"internal error: {type(error).__name__}",))
         return False
     if new.sha256 == old.sha256:
-        message = (
-            "reload skipped: nothing has changed in %s. In a container, mount the file's directory,"
-            " because a file that is mounted on its own is not updated until a restart"
-        )
-        _log.warning(message, old.source)
+        if state.reload_error is not None:
+            _log.info("reload accepted: %s matches the running configuration again", old.source)
+        else:
+            _log.warning(
+                "reload skipped: nothing has changed in %s. In a container, mount the file's directory,"
+                " because a file that is mounted on its own is not updated until a restart",
+                old.source,
+            )
         state.reload_error = None
         state.needs_restart = False
         return False

@@ -125,8 +125,11 @@ def test_an_invalid_file_keeps_the_old_configuration_and_reports_the_error_until
         assert len(daemon.state.config.targets) == 1
         assert "keeping the previous configuration" in caplog.text
         stand.path.write_text(good)
-        daemon.reload()
+        with caplog.at_level("INFO", "rotator.daemon.reload"):
+            daemon.reload()
         assert reload_error(daemon) is None
+        assert "nothing has changed" not in caplog.text
+        assert "matches the running configuration again" in caplog.text
     events = reloads(stand)
     assert [event["result"] for event in events] == ["failed"], "told once, not at each signal"
     assert "secret" in str(events[0]["error"])
