@@ -38,11 +38,6 @@ _HEADINGS = {
 }
 
 _DAEMON_RESTORES_LIMIT = (
-    "A daemon with its own copy of the configuration can set the limit again: update that copy, "
-    "and then repeat this command."
-)
-
-_DAEMON_RESTORES_LIMIT = (
     "Until it has the new configuration, a daemon can change the key's limit again: repeat this "
     "command afterwards."
 )
@@ -100,9 +95,7 @@ def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]
     )
     echo()
     print_manual_steps([reload] if is_settings_only else [policy, reload])
-    if any(target.unsets_limit for target in plan.targets):
-        echo(_DAEMON_RESTORES_LIMIT)
-    if any(target.limit and target.key_shares for target in plan.targets):
+    if any(target.unsets_limit or (target.limit and target.key_shares) for target in plan.targets):
         echo(_DAEMON_RESTORES_LIMIT)
 
 
