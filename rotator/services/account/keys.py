@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -278,8 +277,11 @@ def change_key_limit(
     request: KeyLimitRequest,
     caller: Caller,
     confirm: Callable[[KeyListEntry], bool],
+    format_command: Callable[..., str],
 ) -> IssuedKey:
     """Set or remove the limit of a key that belongs to no target. Return the key as it was before.
+
+    `format_command` turns rotator's arguments into the command that a refusal advises.
 
     Raises:
         InvalidRequestError, CancelledError, KeyInUseError, ServiceError, AuditUnavailableError: as
@@ -288,7 +290,7 @@ def change_key_limit(
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
         entry = select_entry(runtime.issuer, request.reference, caller, accepts_name=True)
         rule = config.key_rule or KeyRule()
-        if conflict := _describe_rule_conflict(rule, request, entry.key):
+        if conflict := _describe_rule_conflict(rule, request, entry.key, format_command):
             _ensure_unused(
                 find_owners(*runtime.load_targets(runtime.context())), entry.key, Mode.KEYS_LIMIT
             )
@@ -314,22 +316,20 @@ def change_key_limit(
     return entry.key
 
 
-def _describe_rule_conflict(rule: KeyRule, request: KeyLimitRequest, key: IssuedKey) -> str:
+def _describe_rule_conflict(
+    rule: KeyRule, request: KeyLimitRequest, key: IssuedKey, format_command: Callable[..., str]
+) -> str:
     """Return why the rule would not maintain the requested limit, with the next step, or ""."""
     if request.amount is None and rule.limit is not None and rule.covers(key):
-        return (
-            "the next run would give the key the default limit: first run "
-            f"`rotator keys limit --except {short_hash(key.hash)}`"
-        )
+        command = format_command("keys", "limit", "--except", short_hash(key.hash))
+        return f"the next run would give the key the default limit: first run `{command}`"
     if not request.is_default or rule.covers(key):
         return ""
     if parse_marker(key.name) is not None:
         return "the default limit covers no key that rotator has created: give the key an amount"
     reference = key.name if key.name in rule.exception_names else short_hash(key.hash)
-    return (
-        f"{label_key(key)} is excepted from the default limit: first run "
-        f"`rotator keys limit --remove-exception {shlex.quote(reference)}`"
-    )
+    command = format_command("keys", "limit", "--remove-exception", reference)
+    return f"{label_key(key)} is excepted from the default limit: first run `{command}`"
 
 
 def _begin_change(runtime: Runtime, key: IssuedKey, mode: Mode, caller: Caller) -> Context:

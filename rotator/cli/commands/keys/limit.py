@@ -189,9 +189,13 @@ def _change_limit(
         # A script has no terminal, and needs no --yes: the output names the previous limit.
         return not os.isatty(0) or is_confirmed(" ".join(sentences), yes=yes)
 
-    before = change_key_limit(config, request, terminal_caller(), confirm)
+    before = change_key_limit(config, request, terminal_caller(), confirm, format_command)
     limit = request.resolve_limit(before)
-    echo(f"{format_key(before)}: changed the limit {_format_limit_change(before, limit)}")
+    if (limit.amount, limit.reset) == (before.limit, before.limit_reset):
+        current = "none" if limit.amount is None else format_limit(limit.amount, limit.reset)
+        echo(f"{format_key(before)}: the limit is already {current}")
+    else:
+        echo(f"{format_key(before)}: changed the limit {_format_limit_change(before, limit)}")
     if request.is_default:
         echo("The key now follows the default limit.")
     for effect in _describe_limit_effects(before, limit):

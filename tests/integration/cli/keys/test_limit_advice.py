@@ -110,3 +110,22 @@ def test_a_placeholder_in_a_secret_is_reported_as_an_outage(stand: Stand) -> Non
     stand.put("set-by-operator")
     stand.call("run", "--once")
     assert "requests are rejected" in stand.call("status").stdout
+
+
+def test_the_advice_of_a_refusal_keeps_the_typed_configuration(stand: Stand) -> None:
+    stand.write(())
+    key = make_key(stand, "alice")
+    make_key(stand, "batch")
+    set_limit(stand, "--default", "50/month", "--except", "batch")
+    command = f"rotator --config {stand.path} keys limit"
+    assert f"`{command} --except {key[:12]}`" in stand.call("keys", "limit", key, "none").stderr
+    refusal = stand.call("keys", "limit", "batch", "default").stderr
+    assert f"`{command} --remove-exception batch`" in refusal
+
+
+def test_the_same_limit_is_not_reported_as_a_change(stand: Stand) -> None:
+    stand.write(())
+    make_key(stand, "alice")
+    assert "changed the limit from none to $10/month" in set_limit(stand, "alice", "10/month")
+    assert "the limit is already $10/month" in set_limit(stand, "alice", "10/month")
+    assert "from $10/month to $10/week" in set_limit(stand, "alice", "10/week")
