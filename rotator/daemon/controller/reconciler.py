@@ -60,7 +60,7 @@ class Reconciler:
         for name in state.registry.due_target_names(now, all_targets=all_targets):
             self.enqueue(name)
         # A period counts from the last rotation, so waiting for a heartbeat would lengthen each one.
-        wake_at = state.registry.find_next_wake_time(now)
+        wake_at = state.registry.find_next_wake_time(now) if state.outage is None else None
         if wake_at is not None and wake_at - now < state.config.daemon.heartbeat:
             self._scheduler.run_after(max(wake_at - now, _MIN_TIMER), self.enqueue_due, "next due")
 
