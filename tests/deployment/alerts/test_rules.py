@@ -270,6 +270,10 @@ def test_the_first_tile_says_whether_each_job_has_a_daemon_that_can_work(tmp_pat
     ]
     tests = []
     for series, value in cases:
-        expected = {"expr": query, "eval_time": "9m", "exp_samples": [{"labels": "{}", "value": value}]}
+        expected = {
+            "expr": query,
+            "eval_time": "9m",
+            "exp_samples": [{"labels": "{}", "value": value}],
+        }
         tests.append({**test_of(series, []), "promql_expr_test": [expected]})
     assert run_promtool(find_program("promtool"), tmp_path, tests) == ""

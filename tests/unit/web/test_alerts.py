@@ -108,4 +108,9 @@ def test_tiles_show_the_present_and_are_not_green_without_data() -> None:
         tile["title"]: tile["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"]
         for tile in tiles
         if tile["options"]["colorMode"] != "none"
-    } == {"Can work": "red", "Last heartbeat": "red", "Targets needing attention": "transparent", "Last resync": "transparent"}
+    } == {
+        "Can work": "red",
+        "Last heartbeat": "red",
+        "Targets needing attention": "transparent",
+        "Last resync": "transparent",
+    }
