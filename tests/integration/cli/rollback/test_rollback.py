@@ -87,6 +87,7 @@ def test_the_trail_says_who_asked_and_what_was_done(stand: Stand) -> None:
         "key.verify",
         "secret.publish",
         "ledger.change",
+        "ledger.change",  # the grace period of the key that was put aside
     ]
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
 
