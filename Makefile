@@ -103,7 +103,7 @@ year: venv  ## simulate a year of applications that change or break, for SEEDS s
 	$(BIN)/python -m tests.applications.year $(SEEDS) $(FIRST)
 
 test-fault-pairs: venv  ## run a rotation with every pair of faults (an hour and a half)
-	$(BIN)/python -m tests.unit.engine.pairs $(ARGS)
+	$(BIN)/python -m tests.unit.engine.resilience.pairs $(ARGS)
 
 chaos: tools  ## kill the daemon for MINUTES beside a real Vault; MODE=raft, releases or embedded: see tests/README.md
 	$(BIN)/python -m tests.chaos $(MINUTES) $(MODE) $(SEED)

@@ -25,9 +25,9 @@ from tests.support import tiers
 from tests.support.clock import FIXED_DATE, ShiftedClock, shift_system_clock, skip_sleeps
 from tests.support.documents import assert_documents_declared
 from tests.support.embedded import EmbeddedStand
-from tests.support.expiring_keys import AdvanceClock
 from tests.support.notifications import Receiver
 from tests.support.programs import find_program, path_with
+from tests.support.scenarios.expiring_keys import AdvanceClock
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import ORGANIZATION_ID, Stand
 
@@ -38,10 +38,11 @@ collect_ignore = ["deployment", "e2e/browser"]
 pytest.register_assert_rewrite(
     "tests.integration",
     "tests.repo",
-    "tests.support.examples",
-    "tests.support.markdown",
-    "tests.support.policies",
-    "tests.support.shop",
+    "tests.support.daemon",
+    "tests.support.docs",
+    "tests.support.openrouter",
+    "tests.support.samples",
+    "tests.support.scenarios.policies",
 )
 
 # Every run gets the same examples, so that none fails by chance.

@@ -15,7 +15,7 @@ from rotator.config import load
 from rotator.sandbox.openrouter import key_hash
 from tests.applications.model import RESTART, Application, Setup, Target, Traffic, open_machine
 from tests.support.command_line import run_cli
-from tests.support.loopback import Receiver
+from tests.support.network.loopback import Receiver
 from tests.support.schedulers import FakeMachine
 from tests.support.tiers import FULL
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from tests.chaos.applications import APPLICATION_TARGETS, APPLICATIONS_FOLDER, Application
 from tests.chaos.env_files import read_env_file
-from tests.e2e.harness import MOUNT, Installation
+from tests.support.processes.harness import MOUNT, Installation
 
 STORE_FOLDER = "store"
 """The store's directory in the evidence. Only it and the applications may contain keys."""

@@ -16,8 +16,8 @@ from rotator.cli import exit_codes
 from tests.chaos.embedded import connect
 from tests.chaos.harness import CLAIM_SECONDS, Testbed
 from tests.chaos.tcp_proxy import LinkState
-from tests.e2e.harness import Installation, RotatorProcess, eventually
-from tests.e2e.proxy import Forward, Request, Response
+from tests.support.network.proxy import Forward, Request, Response
+from tests.support.processes.harness import Installation, RotatorProcess, eventually
 
 COMMAND_TIMEOUT = 600.0
 """Seconds that a command may take while faults are injected."""

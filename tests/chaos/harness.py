@@ -17,7 +17,8 @@ from tests.chaos.applications import Application
 from tests.chaos.consumers import ConsumerOptions, Consumers
 from tests.chaos.embedded import STORE_FOLDER, EmbeddedInstallation
 from tests.chaos.tcp_proxy import TcpProxy
-from tests.e2e.harness import (
+from tests.support.network.proxy import Forward, Interceptor, Proxy, Request, Response, pass_through
+from tests.support.processes.harness import (
     FIELD,
     Installation,
     JsonClient,
@@ -26,8 +27,7 @@ from tests.e2e.harness import (
     UnexpectedStatusError,
     eventually,
 )
-from tests.e2e.many_targets import OrphanWatcher
-from tests.e2e.proxy import Forward, Interceptor, Proxy, Request, Response, pass_through
+from tests.support.processes.orphans import OrphanWatcher
 from tests.support.servers.vault_cluster import VaultCluster
 
 T = TypeVar("T")

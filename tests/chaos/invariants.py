@@ -12,8 +12,8 @@ from typing import Any
 
 from tests.chaos.applications import APPLICATIONS_FOLDER
 from tests.chaos.harness import Testbed
-from tests.e2e.echo_servers import fragments
-from tests.e2e.harness import RotatorProcess, eventually, verify_audit_files
+from tests.support.processes.harness import RotatorProcess, eventually, verify_audit_files
+from tests.support.secret_fragments import fragments
 
 
 def audit_files(testbed: Testbed) -> list[Path]:

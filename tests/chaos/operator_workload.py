@@ -25,8 +25,8 @@ from pathlib import Path
 from typing import Any
 
 from rotator.sandbox.server import Sandbox
-from tests.e2e.harness import FIELD, JsonClient, RotatorProcess, eventually
 from tests.support.paths import EXECUTABLE
+from tests.support.processes.harness import FIELD, JsonClient, RotatorProcess, eventually
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 

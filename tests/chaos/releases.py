@@ -9,7 +9,7 @@ from itertools import cycle, pairwise
 from tests.chaos.faults import COMMAND_TIMEOUT, Killer, Operator
 from tests.chaos.harness import CACHE_FOR, GUESTS, Testbed
 from tests.chaos.invariants import events
-from tests.e2e.harness import Installation, RotatorProcess, eventually
+from tests.support.processes.harness import Installation, RotatorProcess, eventually
 
 STALL_SECONDS = 120.0
 """Seconds with the same key after which a target counts as stalled: ten rotation intervals."""

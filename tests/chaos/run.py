@@ -13,7 +13,7 @@ from tests.chaos import invariants
 from tests.chaos.faults import Actor, FaultInjector, Killer, Operator, SecondKiller
 from tests.chaos.harness import Testbed
 from tests.chaos.releases import ConcurrentReleases, MixedReleaseOperator
-from tests.e2e.harness import eventually
+from tests.support.processes.harness import eventually
 
 MAX_EXTENSION = 10
 """The factor by which a run may exceed its duration while too few events have happened."""

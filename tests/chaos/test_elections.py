@@ -11,7 +11,7 @@ import pytest
 from tests.chaos import harness
 from tests.chaos.harness import GROUP, with_retries
 from tests.chaos.tcp_proxy import LinkState
-from tests.e2e.harness import FIELD, eventually
+from tests.support.processes.harness import FIELD, eventually
 
 ELECTIONS = 10
 TARGETS = 30

@@ -18,18 +18,18 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from rotator.sandbox.server import Sandbox
-from tests.compatibility.stages import Program, UpgradeScenario
-from tests.compatibility.stored_state import (
+from tests.support.clock import ShiftedClock
+from tests.support.embedded import EmbeddedStand
+from tests.support.paths import ROOT
+from tests.support.releases.stages import Program, UpgradeScenario
+from tests.support.releases.stored_state import (
     EMBEDDED_TARGETS,
     GROUP,
     fixtures_of,
     install_embedded_store,
 )
-from tests.support.clock import ShiftedClock
-from tests.support.embedded import EmbeddedStand
-from tests.support.paths import ROOT
+from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 from tests.support.stand import Stand, eventually
-from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
 STATE = "rotator/"
 

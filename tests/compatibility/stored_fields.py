@@ -27,7 +27,7 @@ from rotator.engine.context import Context
 from rotator.engine.fleet.trackers import DocumentSizeLimit
 from rotator.engine.storage import write_quota
 from rotator.engine.storage.chunking import write_chunked_document
-from tests.unit.engine.harness import EngineHarness
+from tests.support.engine.harness import EngineHarness
 
 NAME = "NAME"
 """Stands for any text, and for a JSON key that is data, such as the name of a target."""

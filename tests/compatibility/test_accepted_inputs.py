@@ -15,9 +15,9 @@ import pytest
 from rotator.services.csv_import.reader import parse_customer_file
 from rotator.services.csv_import.workflow import resolve_ids
 from tests.support.command_line import run_cli
-from tests.support.customers import GROUP
 from tests.support.embedded import EmbeddedStand
 from tests.support.paths import ROOT
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import CALM, Stand
 
 DESCRIPTIVE_COLUMNS = {

@@ -4,9 +4,9 @@ from datetime import timedelta
 
 import pytest
 
-from tests.compatibility.stages import Program
-from tests.support.customers import GROUP
-from tests.support.existing_keys import hash_of, import_rows, make_key, run
+from tests.support.releases.stages import Program
+from tests.support.scenarios.customers import GROUP
+from tests.support.scenarios.existing_keys import hash_of, import_rows, make_key, run
 
 pytestmark = pytest.mark.slow
 

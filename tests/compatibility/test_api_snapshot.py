@@ -12,9 +12,9 @@ from rotator.engine.selftest.calls import ProbeCallRunner
 from rotator.sandbox.demo.result import DemoResult, TargetCounts
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility.api_snapshot import fields, snapshot
-from tests.compatibility.stored_state import FIXTURES, GROUP, restore
+from tests.support.releases.stored_state import FIXTURES, GROUP, restore
+from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 from tests.support.stand import Stand
-from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
 SNAPSHOTS = {
     file.parent.name.removeprefix("release-"): json.loads(file.read_bytes())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.unmanaged import make_key
+from tests.support.scenarios.unmanaged import make_key
 
 
 def test_0_8_0_works_after_the_rule_has_ended(stand, released):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
+from tests.support.releases.stages import Program
 
 
 @pytest.mark.slow

@@ -17,8 +17,8 @@ from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
 from rotator.engine.installation import read_installation
 from rotator.secret import SecretFields
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
-from tests.compatibility.stored_state import (
+from tests.support.releases.stages import Program
+from tests.support.releases.stored_state import (
     EMBEDDED_TARGETS,
     FIXTURES,
     GROUP,

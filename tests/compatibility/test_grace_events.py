@@ -3,8 +3,8 @@
 import json
 
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
-from tests.support.application import NAME
+from tests.support.releases.stages import Program
+from tests.support.scenarios.application import NAME
 
 
 def test_the_previous_release_verifies_and_reads_a_trail_with_a_grace_period(stand, released):

@@ -10,9 +10,9 @@ import hvac
 import pytest
 
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
-from tests.support.customers import GROUP
-from tests.support.loopback import Receiver
+from tests.support.network.loopback import Receiver
+from tests.support.releases.stages import Program
+from tests.support.scenarios.customers import GROUP
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import FIELD, eventually
 

@@ -9,7 +9,7 @@ from rotator.sandbox.openrouter import key_hash
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.wiring.mode import Mode
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
+from tests.support.releases.stages import Program
 
 
 @pytest.mark.slow

@@ -4,9 +4,9 @@ from datetime import timedelta
 
 import pytest
 
-from tests.compatibility.stages import Program
-from tests.support.application import NAME, POLICY
-from tests.support.free_requests import FreeRequests
+from tests.support.releases.stages import Program
+from tests.support.scenarios.application import NAME, POLICY
+from tests.support.scenarios.free_requests import FreeRequests
 
 
 @pytest.mark.slow

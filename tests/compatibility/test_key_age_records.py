@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
+from tests.support.releases.stages import Program
 
 
 @pytest.mark.slow

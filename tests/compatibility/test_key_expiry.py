@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.history import upgrades_from
-from tests.compatibility.stages import Program
-from tests.support.expiring_keys import (
+from tests.support.releases.stages import Program
+from tests.support.scenarios.expiring_keys import (
     DAY,
     AdvanceClock,
     serve_expiring_key,

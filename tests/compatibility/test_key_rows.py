@@ -9,8 +9,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.keys.model import get_limit_period_end
-from tests.support.spending import read_key_amounts
-from tests.support.unmanaged import make_key, monitor_unmanaged_keys
+from tests.support.scenarios.spending import read_key_amounts
+from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 
 pytestmark = pytest.mark.slow
 

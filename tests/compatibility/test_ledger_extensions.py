@@ -8,9 +8,9 @@ import pytest
 from rotator.core.ledger.activity_reads import ActivityTime
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
-from tests.support.application import NAME, POLICY
-from tests.unit.core.builders import ledger
+from tests.support.releases.stages import Program
+from tests.support.samples.builders import ledger
+from tests.support.scenarios.application import NAME, POLICY
 
 ENTRIES = {"later": {"list": [1, 2.5, None, {"text": "é"}], "empty": {}}, "flag": False}
 

@@ -8,11 +8,11 @@ from textwrap import dedent
 
 import pytest
 
-from tests.compatibility.stages import Program
-from tests.deployment.guides import prepend_to_path, section_of
-from tests.support.customers import key_of
-from tests.support.existing_keys import import_rows, make_key, run
+from tests.support.docs.guides import prepend_to_path, section_of
 from tests.support.paths import EXECUTABLE, ROOT
+from tests.support.releases.stages import Program
+from tests.support.scenarios.customers import key_of
+from tests.support.scenarios.existing_keys import import_rows, make_key, run
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import click
 
 from rotator.cli.app import cli
 from tests.support.command_line import run_cli as run
-from tests.support.customers import GROUP
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import Stand
 
 

@@ -7,9 +7,9 @@ import shlex
 import pytest
 
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
-from tests.support.application import NAME
-from tests.support.loopback import Receiver
+from tests.support.network.loopback import Receiver
+from tests.support.releases.stages import Program
+from tests.support.scenarios.application import NAME
 from tests.support.schedulers import FakeMachine
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
-from tests.support.policies import EMERGENCY, TAGS, adopt, newest, output
+from tests.support.releases.stages import Program
+from tests.support.scenarios.policies import EMERGENCY, TAGS, adopt, newest, output
 from tests.support.stand import Stand
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
-from tests.support.application import NAME, Application
+from tests.support.releases.stages import Program
+from tests.support.scenarios.application import NAME, Application
 
 pytestmark = pytest.mark.slow
 

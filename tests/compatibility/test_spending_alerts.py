@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from rotator.core.model.alerts import AlertSet, mark_alerts_sent
 from rotator.sandbox.openrouter.records import key_hash
-from tests.unit.core.builders import NOW
+from tests.support.samples.builders import NOW
 
 
 def test_a_forecast_that_0_8_0_does_not_share_is_sent_once(stand, receiver, released):

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.stages import Program
-from tests.support.customers import GROUP
+from tests.support.releases.stages import Program
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.full  # Later releases detect stale customer lists.

@@ -25,16 +25,16 @@ from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
 from rotator.core.target import KeySettings
 from rotator.engine.storage import credit_readings, key_records, spend_histories, usage_reports
 from rotator.engine.storage.ledger_changes import _decode_index
-from tests.compatibility.stored_state import (
+from tests.support.releases.stored_state import (
     FIXTURES,
     RELEASES_WITH_STATE,
     documents,
     fixtures_of,
     restore,
 )
+from tests.support.samples.builders import NOW
+from tests.support.samples.customers import GROUP
 from tests.support.stand import Stand
-from tests.unit.core.builders import NOW
-from tests.unit.core.customers.builders import GROUP
 
 
 def documents_of(releases: Iterable[str], folder: str = "") -> dict[str, Any]:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.history import PREVIOUS, HistoryMissingError, unpack, upgrades_from
-from tests.compatibility.stages import FIRST, QUICK, STAGES, TARGETS, Program, UpgradeScenario
 from tests.support.paths import ROOT
+from tests.support.releases.stages import FIRST, QUICK, STAGES, TARGETS, Program, UpgradeScenario
 from tests.support.stand import Stand, eventually
 
 Released = Callable[[str], Path]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.history import upgrades_from
-from tests.compatibility.stages import Program
+from tests.support.releases.stages import Program
 from tests.support.stand import CALM, Stand
 
 

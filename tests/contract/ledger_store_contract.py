@@ -12,7 +12,7 @@ import pytest
 from rotator.core.secret_size import MAX_SECRET_ENTRIES, split_into_chunks
 from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError, RejectedError
 from rotator.ports import LedgerStore, WrittenVersion
-from tests.contract.secret_store_contract import race
+from tests.support.threads import race
 
 DOCUMENT: dict[str, Any] = {
     "schema": 1,

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, timedelta
 from typing import Any, Protocol
 
@@ -13,6 +12,7 @@ import pytest
 from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError, TransientError
 from rotator.ports import SecretStore, WrittenVersion
 from rotator.secret import SecretFields
+from tests.support.threads import race
 
 CANARY = "sk-or-v1-CANARYinTheContractCANARY"
 FIELDS: dict[str, Any] = {
@@ -272,23 +272,3 @@ class VaultSecretStoreContract(SecretStoreContract):
         with pytest.raises(OutcomeUnknownError):
             bench.store.write(path, SecretFields({"a": "2"}), cas=1)
         assert bench.store.read(path).version == 1
-
-
-def race(act: Callable[[int], object], threads: int) -> list[object]:
-    """Run `act` in several threads at once, and return each thread's result or error."""
-    results: list[object] = [None] * threads
-    together = threading.Barrier(threads)
-
-    def run(number: int) -> None:
-        together.wait()
-        try:
-            results[number] = act(number)
-        except Exception as error:  # noqa: BLE001 - the result of this thread
-            results[number] = error
-
-    running = [threading.Thread(target=run, args=(number,)) for number in range(threads)]
-    for thread in running:
-        thread.start()
-    for thread in running:
-        thread.join()
-    return results

@@ -14,9 +14,9 @@ from urllib.parse import urlsplit
 from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget
 from rotator.sandbox.server import Sandbox
 from tests.deployment.engine import copy_of_context
-from tests.deployment.guides import GuideShell, quickstart
 from tests.deployment.node import ADDRESS, CERT, ENVIRONMENT, KEY, WAIT_SECONDS, Node
-from tests.e2e.harness import JsonClient, verify_audit_files
+from tests.support.docs.guides import GuideShell, quickstart
+from tests.support.processes.harness import JsonClient, verify_audit_files
 from tests.support.servers.vault_server import ROOT_TOKEN, free_port
 from tests.support.stand import FIELD, eventually
 

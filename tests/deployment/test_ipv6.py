@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.integration.web.echo_server import send_request, serving
+from tests.support.network.echo_server import send_request, serving
 
 
 def test_ipv6_is_served() -> None:

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.deployment.guides import blocks
+from tests.support.docs.guides import blocks
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 

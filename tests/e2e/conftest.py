@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.harness import Installation, SandboxProcess
+from tests.support.processes.harness import Installation, SandboxProcess
 from tests.support.servers.vault_server import VaultServer
 
 _NUMBERS = itertools.count(1)

@@ -8,7 +8,6 @@ including the plaintext of new keys.
 
 from __future__ import annotations
 
-import base64
 import itertools
 import json
 import threading
@@ -20,16 +19,14 @@ from typing import Any
 from urllib.parse import quote
 
 from rotator.core.keys.marker import parse_marker
-from tests.e2e.harness import Installation
-from tests.e2e.proxy import Forward, Request, Response, digest
+from tests.support.network.proxy import Forward, Request, Response, digest
+from tests.support.processes.harness import Installation
+from tests.support.secret_fragments import fragments
 
 ANYWHERE = "anywhere"
 """A route name that matches all routes. One in `CORRUPT_ONE_IN` responses is then corrupted."""
 
 CORRUPT_ONE_IN = 7
-
-MIN_FRAGMENT_LENGTH = 12
-"""The number of consecutive characters of a secret that count as a leak."""
 
 
 _ECHO_COUNTER = itertools.count()
@@ -238,14 +235,6 @@ class EchoInterceptor:
             case _, ["v1", "sys", name, *_]:
                 return name, None
         return None, None
-
-
-def fragments(secret: str) -> Iterator[str]:
-    """Yield every substring of a secret that counts as a leak, in plain text and in base64."""
-    for text in (secret, base64.b64encode(secret.encode()).decode()):
-        body = text.removeprefix("sk-or-v1-").removeprefix("unknown-kind-")
-        for offset in range(max(1, len(body) - MIN_FRAGMENT_LENGTH + 1)):
-            yield body[offset : offset + MIN_FRAGMENT_LENGTH]
 
 
 def unapplied_corruptions(echo: EchoInterceptor, route: str) -> set[str]:

@@ -24,9 +24,9 @@ from typing import Any, Self
 from rotator.core.keys.marker import parse_marker
 from rotator.sandbox.server import Sandbox
 from tests.compatibility.history import PREVIOUS, HistoryMissingError, unpack
-from tests.e2e.harness import CommandResult, JsonClient, RotatorProcess, eventually
-from tests.e2e.proxy import Forward, Proxy, Request, Response
+from tests.support.network.proxy import Forward, Proxy, Request, Response
 from tests.support.paths import ROOT
+from tests.support.processes.harness import CommandResult, JsonClient, RotatorProcess, eventually
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import ORGANIZATION_ID

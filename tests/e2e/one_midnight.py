@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Any
 
 from rotator.core.customers.scheduled_settings import append_schedule_step, utc_midnight
-from tests.e2e.clock_offset import OffsetClock
-from tests.e2e.harness import eventually
 from tests.e2e.new_prices import PLANS, Program, RunOptions, Shop, run_with_vault
-from tests.e2e.proxy import Proxy
+from tests.support.network.proxy import Proxy
 from tests.support.paths import ROOT
+from tests.support.processes.clock_offset import OffsetClock
+from tests.support.processes.harness import eventually
 
 DAY = timedelta(days=1)
 
@@ -88,7 +88,10 @@ class MidnightScenario:
         self.stop()
         self.clock.jump_to(when)
         shop.vault_url = self.vault.url
-        shop.program = ("tests.e2e.clock_offset", str(self.clock.offset.total_seconds()))
+        shop.program = (
+            "tests.support.processes.clock_offset",
+            str(self.clock.offset.total_seconds()),
+        )
         self.program.configure(PLANS)
         self.daemon = self.program.start("run")
 

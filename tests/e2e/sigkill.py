@@ -13,8 +13,13 @@ from pathlib import Path
 from typing import Any
 
 from rotator.sandbox.consumers import ConsumerFleet, Report
-from tests.e2e.harness import CommandResult, Installation, eventually, has_open_intents
-from tests.e2e.proxy import KillAtStep, Proxy, Request, pass_through
+from tests.support.network.proxy import KillAtStep, Proxy, Request, pass_through
+from tests.support.processes.harness import (
+    CommandResult,
+    Installation,
+    eventually,
+    has_open_intents,
+)
 
 TARGET = "billing"
 NOT_DUE, DUE = '"1h"', '"4s"'

@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from rotator.sandbox.consumers import ConsumerFleet
-from tests.e2e.harness import Installation, eventually, verify_audit_files
-from tests.e2e.many_targets import OrphanWatcher
+from tests.support.processes.harness import Installation, eventually, verify_audit_files
+from tests.support.processes.orphans import OrphanWatcher
 
 pytestmark = pytest.mark.slow
 

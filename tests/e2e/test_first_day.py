@@ -12,7 +12,7 @@ import pytest
 from rotator.env_file import parse_env_file
 from rotator.sandbox.openrouter import key_hash
 from rotator.sandbox.server import Sandbox
-from tests.sandbox.installed import build_distributions, install
+from tests.support.processes.installed import build_distributions, install
 from tests.support.stand import FIELD, ORGANIZATION_ID, eventually
 
 SHORT_POLICY = """

@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import Installation, SandboxProcess, verify_audit_files
-from tests.e2e.proxy import Proxy
 from tests.e2e.sigkill import (
     DAEMON,
     POLICY,
@@ -21,6 +19,8 @@ from tests.e2e.sigkill import (
     RecoveryResult,
     rotate_and_kill,
 )
+from tests.support.network.proxy import Proxy
+from tests.support.processes.harness import Installation, SandboxProcess, verify_audit_files
 from tests.support.servers.vault_server import VaultServer
 from tests.support.tiers import sample
 

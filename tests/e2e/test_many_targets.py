@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.e2e.harness import Installation, SandboxProcess, verify_audit_files
 from tests.e2e.many_targets import POLICY, WAIT, run_under_load
-from tests.e2e.proxy import Proxy
+from tests.support.network.proxy import Proxy
+from tests.support.processes.harness import Installation, SandboxProcess, verify_audit_files
 from tests.support.servers.vault_server import VaultServer
 from tests.support.tiers import FULL
 

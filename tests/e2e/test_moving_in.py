@@ -12,8 +12,8 @@ from itertools import cycle
 import httpx
 import pytest
 
-from tests.support.customers import GROUP, PLANS, key_of
-from tests.support.existing_keys import IMPORT, hash_of, make_key, run
+from tests.support.scenarios.customers import GROUP, PLANS, key_of
+from tests.support.scenarios.existing_keys import IMPORT, hash_of, make_key, run
 from tests.support.stand import eventually
 from tests.support.tiers import FULL
 

@@ -12,9 +12,15 @@ from pathlib import Path
 import pytest
 
 from rotator.sandbox.consumers import ConsumerFleet, Report
-from tests.e2e.harness import CommandResult, Installation, JsonClient, SandboxProcess, eventually
-from tests.e2e.many_targets import OrphanWatcher
-from tests.e2e.proxy import Forward, Interceptor, Proxy, Request, Response
+from tests.support.network.proxy import Forward, Interceptor, Proxy, Request, Response
+from tests.support.processes.harness import (
+    CommandResult,
+    Installation,
+    JsonClient,
+    SandboxProcess,
+    eventually,
+)
+from tests.support.processes.orphans import OrphanWatcher
 from tests.support.servers.vault_server import VaultServer
 
 pytestmark = pytest.mark.slow

@@ -12,9 +12,14 @@ from collections.abc import Callable
 import pytest
 
 from rotator.sandbox.consumers import ConsumerFleet
-from tests.e2e.harness import Installation, RotatorProcess, eventually, verify_audit_files
-from tests.e2e.many_targets import OrphanWatcher
-from tests.support.pause import pause
+from tests.support.processes.harness import (
+    Installation,
+    RotatorProcess,
+    eventually,
+    verify_audit_files,
+)
+from tests.support.processes.orphans import OrphanWatcher
+from tests.support.processes.pause import pause
 from tests.support.tiers import FULL
 
 pytestmark = pytest.mark.slow

@@ -22,8 +22,8 @@ from tests.e2e.echo_servers import (
     find_leaks,
     unapplied_corruptions,
 )
-from tests.e2e.harness import Installation, SandboxProcess, eventually
-from tests.e2e.proxy import Proxy, digest
+from tests.support.network.proxy import Proxy, digest
+from tests.support.processes.harness import Installation, SandboxProcess, eventually
 from tests.support.servers.vault_server import VaultServer
 from tests.support.tiers import FULL
 

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from rotator.sandbox.samples import SETTINGS
-from tests.deployment import guides
-from tests.support.customers import GROUP
-from tests.support.existing_keys import hash_of
-from tests.support.markdown import blocks
+from tests.support.docs import guides
+from tests.support.docs.markdown import blocks
 from tests.support.paths import ROOT
+from tests.support.scenarios.customers import GROUP
+from tests.support.scenarios.existing_keys import hash_of
 from tests.support.stand import CALM, FIELD, Stand
 
 

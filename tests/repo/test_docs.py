@@ -22,7 +22,7 @@ from rotator.config import load
 from rotator.sandbox.server import Sandbox
 from tests.support.clock import ShiftedClock
 from tests.support.command_line import run_cli
-from tests.support.markdown import FENCE, SPAN, prose
+from tests.support.docs.markdown import FENCE, SPAN, prose
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import QUICK, Stand, eventually

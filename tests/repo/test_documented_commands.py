@@ -19,12 +19,12 @@ from pathlib import Path
 import pytest
 
 from rotator.core.spending.usage import format_period_name
-from tests.deployment.guides import blocks
-from tests.repo.documented_commands import APPLICATION_COMMANDS, confirm_at_a_terminal, run
-from tests.support.markdown import SPAN, prose
-from tests.support.markdown import blocks as samples
+from tests.support.docs.documented_commands import APPLICATION_COMMANDS, confirm_at_a_terminal, run
+from tests.support.docs.guides import blocks
+from tests.support.docs.markdown import SPAN, prose
+from tests.support.docs.markdown import blocks as samples
 from tests.support.paths import ROOT
-from tests.support.spending import NOVEMBER
+from tests.support.scenarios.spending import NOVEMBER
 from tests.support.stand import Stand
 
 USER_PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]

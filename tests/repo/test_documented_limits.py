@@ -7,7 +7,7 @@ from itertools import count
 from pathlib import Path
 from pkgutil import resolve_name
 
-from tests.support.markdown import part
+from tests.support.docs.markdown import part
 
 PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
 UNITS = {"KiB": 1024, "MiB": 1024 * 1024}

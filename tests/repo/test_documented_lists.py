@@ -22,10 +22,10 @@ from rotator.daemon.reload import _NON_RELOADABLE_TABLES
 from rotator.daemon.supervisor import RELOAD_SIGNAL, ROTATE_SIGNAL, STOP_SIGNALS
 from rotator.engine.actions.hooks import run_hook
 from rotator.engine.rate_limiter import _SIGN_UP_QUOTA_FRACTION
-from tests.compatibility import api_snapshot
-from tests.support.markdown import SPAN, first_column, part
+from tests.support.docs.markdown import SPAN, first_column, part
 from tests.support.modules import product_files
 from tests.support.paths import ROOT
+from tests.support.releases import interface
 
 
 def literals(module: Path) -> set[str]:
@@ -86,7 +86,7 @@ def test_every_reference_to_a_secret_is_listed() -> None:
     sorted(
         {
             setting
-            for setting in api_snapshot.configuration()
+            for setting in interface.configuration()
             if " = " in setting and "group." not in setting
         }
     ),

@@ -20,7 +20,7 @@ from openrouter import OpenRouter, errors
 from openrouter.components import ChatUserMessage
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.examples import (
+from tests.support.docs.examples import (
     EXAMPLES,
     LONGER_GRACE,
     ROTATIONS,

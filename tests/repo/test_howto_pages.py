@@ -10,10 +10,10 @@ import subprocess
 
 import pytest
 
-from tests.deployment.guides import blocks
-from tests.repo.documented_commands import confirm_at_a_terminal, run
+from tests.support.docs.documented_commands import confirm_at_a_terminal, run
+from tests.support.docs.guides import blocks
+from tests.support.docs.markdown import blocks as samples
 from tests.support.embedded import EmbeddedStand
-from tests.support.markdown import blocks as samples
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.slow

@@ -13,9 +13,9 @@ import pytest
 
 from rotator.config import load
 from rotator.secret import Secret
-from tests.deployment.guides import blocks
-from tests.repo.documented_commands import APPLICATION_COMMANDS
-from tests.support.markdown import part
+from tests.support.docs.documented_commands import APPLICATION_COMMANDS
+from tests.support.docs.guides import blocks
+from tests.support.docs.markdown import part
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.stand import FIELD
 

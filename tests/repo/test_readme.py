@@ -12,9 +12,9 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from tests.deployment.guides import blocks
+from tests.support.docs.guides import blocks
+from tests.support.docs.readme import abridge_event
 from tests.support.paths import ROOT
-from tests.support.readme import abridge_event
 from tests.support.stand import Stand, eventually
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")

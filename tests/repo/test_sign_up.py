@@ -21,12 +21,12 @@ import pytest
 
 from rotator.daemon.loop import Daemon
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import running
-from tests.integration.daemon.http_server import running as serving
-from tests.integration.daemon.http_server import table
-from tests.support.examples import EXAMPLES, example
+from tests.support.daemon.harness import running
+from tests.support.daemon.http_server import running as serving
+from tests.support.daemon.http_server import table
+from tests.support.docs.examples import EXAMPLES, example
+from tests.support.docs.shop import GROUP, PLANS, shop
 from tests.support.servers.vault_server import VaultServer
-from tests.support.shop import GROUP, PLANS, shop
 from tests.support.stand import CALM, FIELD, Stand, eventually
 
 

@@ -7,9 +7,9 @@ import re
 import pytest
 
 from tests.repo.transcripts import RECORDERS, format_block, record_vault_page
+from tests.support.docs.readme import abridge_log
+from tests.support.docs.sample_output import read_sample_output
 from tests.support.paths import ROOT
-from tests.support.readme import abridge_log
-from tests.support.sample_output import read_sample_output
 
 VARYING = re.compile(
     r"\b[0-9a-f]{8,12}\b"  # a hash, or a random suffix

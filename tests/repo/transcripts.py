@@ -22,17 +22,17 @@ import httpx
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
-from tests.deployment.guides import blocks
-from tests.support import markdown
-from tests.support.paths import EXECUTABLE, ROOT
-from tests.support.programs import find_program
-from tests.support.readme import abridge_log
-from tests.support.sample_output import (
+from tests.support.docs import markdown
+from tests.support.docs.guides import blocks
+from tests.support.docs.readme import abridge_log
+from tests.support.docs.sample_output import (
     hide_home,
     read_sample_output,
     run_on_terminal,
     write_sample_output,
 )
+from tests.support.paths import EXECUTABLE, ROOT
+from tests.support.programs import find_program
 from tests.support.servers.vault_server import free_port
 from tests.support.stand import FIELD, eventually
 

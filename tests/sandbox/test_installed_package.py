@@ -14,8 +14,8 @@ import pytest
 from rotator.sandbox.demo.story import NEXT_STEPS
 from rotator.sandbox.demo.targets import TARGET_NAMES
 from tests.sandbox.command import run_printed_commands, serving
-from tests.sandbox.installed import build_distributions, install, run
 from tests.support.paths import ROOT
+from tests.support.processes.installed import build_distributions, install, run
 
 pytestmark = pytest.mark.slow
 

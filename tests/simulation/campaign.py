@@ -28,8 +28,8 @@ from tests.simulation.scenario import (
     generate_scenario,
     is_applicable,
 )
-from tests.unit.engine import invariants
-from tests.unit.engine.invariants import BrokenInvariantError
+from tests.support.engine import invariants
+from tests.support.engine.invariants import BrokenInvariantError
 
 BATCH_SIZE = 25
 """The number of seeds that a worker receives at a time."""

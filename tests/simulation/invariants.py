@@ -29,7 +29,7 @@ exempts exactly these consequences, and nothing else:
   it, or because a key was pasted too late for the ledger to record it before the create was sent.
   That create may take effect much later, but its key is never published over the pasted key.
 
-The invariants of delivery are in `tests.unit.engine.delivery_invariants`, and those of the rule for
+The invariants of delivery are in `tests.support.engine.delivery_invariants`, and those of the rule for
 unmanaged keys in `tests.simulation.key_rule_invariants`.
 """
 
@@ -62,10 +62,7 @@ from rotator.events import (
 )
 from rotator.ports import UnsettledIntent
 from tests.simulation.spend_invariants import SpendChecker
-from tests.support.fakes.audit import FakeTrail
-from tests.support.fakes.issuer import FakeAccount
-from tests.support.fakes.vault import FakeLedgers, FakeVault, StoredVersion
-from tests.unit.engine.invariants import (
+from tests.support.engine.invariants import (
     FIELD,
     MAX_READ_AGE,
     BrokenInvariantError,
@@ -74,6 +71,9 @@ from tests.unit.engine.invariants import (
     raw_claim_expiry,
     text_around_key,
 )
+from tests.support.fakes.audit import FakeTrail
+from tests.support.fakes.issuer import FakeAccount
+from tests.support.fakes.vault import FakeLedgers, FakeVault, StoredVersion
 
 COMMAND_TIMEOUT_SECONDS = 600.0
 """The timeout of an operator's command."""

@@ -14,7 +14,7 @@ from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.storage.key_records import may_enable_later
 from tests.simulation.key_rule_invariants import RuleChecker
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.invariants import FIELD
 
 if TYPE_CHECKING:
     from rotator.core.target import Target

@@ -24,7 +24,7 @@ from rotator.core.keys.model import get_limit_period_end
 from rotator.core.spending.key_rule import NO_RECORD, KeyState, RuleReport, explain_disabled
 from tests.simulation.invariants import SimulationChecker
 from tests.simulation.ports import STALE_BY
-from tests.unit.engine.invariants import BrokenInvariantError
+from tests.support.engine.invariants import BrokenInvariantError
 
 _LATE_REQUEST_PERIOD = timedelta(minutes=50)
 """The hour for which the rule expects a late request, minus a claim and the usual skew."""

@@ -21,8 +21,8 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.ports import MintedKey
 from tests.simulation import deliveries
 from tests.simulation.scenario import DELIVERY_ACTIONS, RULE_ACTIONS, Injection, random_policy
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.vault import FakeLedgers
-from tests.unit.engine.invariants import FIELD
 
 if TYPE_CHECKING:
     from tests.simulation.run import Replica, Simulation

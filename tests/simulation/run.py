@@ -54,12 +54,12 @@ from tests.simulation.ports import (
 from tests.simulation.scenario import Injection, Scenario
 from tests.simulation.scheduler import Scheduler
 from tests.support.clock import SkewedClock
+from tests.support.engine.delivery_invariants import DeliveryChecker, format_file
+from tests.support.engine.invariants import FIELD, BrokenInvariantError
 from tests.support.fakes.applications import FakeApplications
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.vault import FakeVault
-from tests.unit.engine.delivery_invariants import DeliveryChecker, format_file
-from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 INSTALLATION = "00112233445566aa"
 HEARTBEAT = 15.0

@@ -27,9 +27,9 @@ from rotator.core.target import (
     SecretRef,
     Target,
 )
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.applications import BEFORE_DISABLE, PUSH, RESTART
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.invariants import FIELD
 
 STEPS = {
     "audit.append": 150,

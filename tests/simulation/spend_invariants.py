@@ -9,9 +9,9 @@ from datetime import timedelta
 from math import fsum
 
 from rotator.core.spending.usage import UsageSnapshot
+from tests.support.engine.invariants import BrokenInvariantError
 from tests.support.fakes.issuer import FakeAccount
 from tests.support.fakes.vault import FakeLedgers, FakeVault
-from tests.unit.engine.invariants import BrokenInvariantError
 
 USAGE_PATH = f"{FakeLedgers.prefix}spend/keys"
 _CENT = 0.01

@@ -29,7 +29,7 @@ from tests.support.fakes.audit import FakeAudit
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.issuer import FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
-from tests.unit.config.samples import MINIMAL
+from tests.support.samples.config import MINIMAL
 
 pytestmark = pytest.mark.slow
 

@@ -24,10 +24,10 @@ from tests.simulation.scenario import (
     generate_scenario,
     has_rule,
 )
+from tests.support.engine.invariants import BrokenInvariantError
+from tests.support.engine.mutants import MUTANTS
 from tests.support.paths import ROOT
 from tests.support.tiers import FULL
-from tests.unit.engine.invariants import BrokenInvariantError
-from tests.unit.engine.mutants import MUTANTS
 
 pytestmark = pytest.mark.slow
 

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.deployment.engine import DockerEngine
-from tests.deployment.guides import block_with, blocks
 from tests.deployment.node import WAIT_SECONDS
 from tests.deployment.site import Site, open_site
-from tests.integration.daemon.http_server import http_get
+from tests.support.daemon.http_server import http_get
+from tests.support.docs.guides import block_with, blocks
 from tests.support.stand import eventually
 
 GUIDE = "install-container.md"

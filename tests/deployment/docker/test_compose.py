@@ -12,9 +12,9 @@ import yaml
 
 from tests.deployment.downloads import BASE_IMAGE
 from tests.deployment.engine import DockerEngine, copy_of_context
-from tests.deployment.guides import GuideShell, blocks
 from tests.deployment.node import ENVIRONMENT, WAIT_SECONDS
-from tests.integration.daemon.http_server import http_get
+from tests.support.daemon.http_server import http_get
+from tests.support.docs.guides import GuideShell, blocks
 from tests.support.paths import ROOT
 from tests.support.programs import VAULT_VERSION, find_program
 from tests.support.stand import eventually

@@ -9,8 +9,8 @@ import pytest
 from rotator.sandbox.server import Sandbox
 from rotator.secret import API_KEY_PATTERN
 from tests.deployment.engine import IDLE_IMAGE
-from tests.deployment.guides import GuideShell, block_with
 from tests.deployment.node import ENVIRONMENT
+from tests.support.docs.guides import GuideShell, block_with
 
 COMPOSE_FILE = """\
 services:

@@ -13,8 +13,8 @@ from tests.deployment.docker.installation import (
     prepare_installation,
 )
 from tests.deployment.engine import DockerEngine
-from tests.deployment.guides import blocks, suggested_command
-from tests.integration.daemon.http_server import http_get
+from tests.support.daemon.http_server import http_get
+from tests.support.docs.guides import blocks, suggested_command
 
 
 @pytest.fixture

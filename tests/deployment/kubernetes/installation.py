@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any, Self
 
-from tests.deployment.guides import blocks
 from tests.deployment.kubernetes.cluster import Cluster
 from tests.deployment.node import WAIT_SECONDS
 from tests.deployment.site import Site, open_site
+from tests.support.docs.guides import blocks
 
 GUIDE = "install-kubernetes.md"
 NAMESPACE = "rotator"

@@ -19,7 +19,7 @@ import yaml
 from rotator.config import load
 from rotator.sandbox.server import Sandbox
 from tests.deployment.commands import run_program
-from tests.deployment.guides import blocks, prepend_to_path, run_quickstart
+from tests.support.docs.guides import blocks, prepend_to_path, run_quickstart
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer

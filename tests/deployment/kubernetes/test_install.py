@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from tests.deployment.guides import blocks
 from tests.deployment.kubernetes.cluster import Cluster
 from tests.deployment.kubernetes.installation import (
     NAMESPACE,
     ClusterInstallation,
     prepare_installation,
 )
+from tests.support.docs.guides import blocks
 
 
 @pytest.fixture(scope="module")

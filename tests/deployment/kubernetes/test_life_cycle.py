@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.deployment.guides import block_with
 from tests.deployment.kubernetes.cluster import Cluster
 from tests.deployment.kubernetes.installation import (
     GUIDE,
@@ -20,6 +19,7 @@ from tests.deployment.kubernetes.installation import (
 )
 from tests.deployment.node import WAIT_SECONDS
 from tests.deployment.site import OPENROUTER_URL
+from tests.support.docs.guides import block_with
 from tests.support.paths import ROOT
 from tests.support.stand import eventually
 

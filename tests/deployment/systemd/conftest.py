@@ -10,8 +10,8 @@ import pytest
 
 from rotator.core.formatting import format_target_count
 from rotator.sandbox.server import Sandbox
-from tests.deployment.guides import blocks, run_quickstart
 from tests.deployment.systemd.machine import SOURCE, Machine, copy_source
+from tests.support.docs.guides import blocks, run_quickstart
 from tests.support.json_lines import parse_complete_lines
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
-from tests.deployment.guides import with_strict_umask
+from tests.support.docs.guides import with_strict_umask
 from tests.support.paths import ROOT
 from tests.support.stand import eventually
 

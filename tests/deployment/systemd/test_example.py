@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from tests.deployment.systemd.machine import Machine
-from tests.support.examples import SERVICE, let_in, rotate_under, rotating, with_ours
+from tests.support.docs.examples import SERVICE, let_in, rotate_under, rotating, with_ours
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer

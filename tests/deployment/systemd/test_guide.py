@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.deployment.guides import blocks, suggested_command
 from tests.deployment.systemd.conftest import GUIDE, SystemdHost, vault_blocks
+from tests.support.docs.guides import blocks, suggested_command
 from tests.support.paths import ROOT
 from tests.support.stand import eventually
 

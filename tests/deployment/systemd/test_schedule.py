@@ -17,8 +17,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from rotator.sandbox.server import Sandbox
-from tests.deployment.guides import blocks
 from tests.deployment.systemd.machine import Machine
+from tests.support.docs.guides import blocks
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 from tests.support.stand import ShiftedClock, eventually

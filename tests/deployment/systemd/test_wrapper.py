@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.deployment.guides import blocks
 from tests.deployment.systemd.conftest import SystemdHost
 from tests.deployment.systemd.unit_files import SERVICES, shared_settings
+from tests.support.docs.guides import blocks
 from tests.support.stand import eventually
 
 DROP_IN = """\

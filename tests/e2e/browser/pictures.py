@@ -18,16 +18,16 @@ from rotator.sandbox.samples import write_sample_env_file
 from rotator.sandbox.server import Sandbox
 from tests.e2e.browser.conftest import launch_chromium
 from tests.e2e.browser.visits import serving, visiting
-from tests.support.readme import abridge_event
-from tests.support.sample_output import hide_home, run_on_terminal, write_sample_output
-from tests.unit.core.builders import DAY, HOUR
-from tests.unit.web.samples import (
+from tests.support.docs.readme import abridge_event
+from tests.support.docs.sample_output import hide_home, run_on_terminal, write_sample_output
+from tests.support.samples.builders import DAY, HOUR
+from tests.support.samples.fleets import (
     Sample,
     add_unhealthy_target,
     fleet,
     healthy_snapshot,
 )
-from tests.unit.web.spending_samples import spending_state
+from tests.support.samples.spending import spending_state
 
 ROOT = Path(__file__).parents[3]
 ROTATOR = (sys.executable, "-m", "rotator")

@@ -12,9 +12,9 @@ from playwright.sync_api import Browser
 
 from tests.e2e.browser.visits import WIDTHS, serving, visiting
 from tests.support.fakes.clock import FakeClock
-from tests.unit.core.builders import DAY, NOW
-from tests.unit.web.samples import Sample, fleet, with_customers
-from tests.unit.web.spending_samples import spending_state
+from tests.support.samples.builders import DAY, NOW
+from tests.support.samples.fleets import Sample, fleet, with_customers
+from tests.support.samples.spending import spending_state
 
 FIND_OVERFLOW = """() => {
   const seen = [];

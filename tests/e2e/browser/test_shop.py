@@ -9,8 +9,8 @@ from playwright.sync_api import Browser, expect
 
 from rotator.adapters.clock import SystemClock
 from tests.e2e.browser.visits import visiting
-from tests.integration.daemon.http_server import ended, running, table
-from tests.support.shop import GROUP, PLANS, shop
+from tests.support.daemon.http_server import ended, running, table
+from tests.support.docs.shop import GROUP, PLANS, shop
 from tests.support.stand import CALM, Stand, eventually
 
 

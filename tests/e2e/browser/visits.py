@@ -13,8 +13,8 @@ from rotator.daemon.controller.state import DaemonState
 from rotator.web.app import WebApp
 from rotator.web.server import open_listener, run_server_thread
 from tests.support.fakes.clock import FakeClock
-from tests.unit.core.builders import NOW
-from tests.unit.web.samples import Sample, sample_recorder
+from tests.support.samples.builders import NOW
+from tests.support.samples.fleets import Sample, sample_recorder
 
 WIDTHS = {"phone": (390, 844), "desktop": (1280, 900)}
 

@@ -24,8 +24,8 @@ from rotator.core.target import HookEvent
 from rotator.errors import ConfigurationError, OutcomeUnknownError, TransientError
 from rotator.network.connector import connect
 from rotator.secret import Secret, SecretFields
-from tests.support.loopback import CERTIFICATE, Loopback, drip, read_message
-from tests.support.network import Proxy, silent
+from tests.support.network.loopback import CERTIFICATE, Loopback, drip, read_message
+from tests.support.network.obstacles import Proxy, silent
 
 CLOCK = SystemClock()
 UNRESPONSIVE, RESPONSIVE = "127.0.0.2", "127.0.0.1"

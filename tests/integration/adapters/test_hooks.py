@@ -23,7 +23,7 @@ from rotator.adapters.hooks import SIGNATURE_HEADER, ConfiguredHooks, Hook
 from rotator.core.target import HookEvent
 from rotator.errors import ConfigurationError, TransientError
 from rotator.secret import Secret
-from tests.support.loopback import Loopback, head, read_message
+from tests.support.network.loopback import Loopback, head, read_message
 from tests.support.stand import eventually
 
 CLOCK = SystemClock()

@@ -20,7 +20,7 @@ import urllib3.util.connection
 from rotator.adapters.notify import Notifier
 from rotator.errors import TransientError
 from rotator.secret import Secret
-from tests.support.loopback import Loopback, head, read_message
+from tests.support.network.loopback import Loopback, head, read_message
 
 
 class Destination(Loopback):

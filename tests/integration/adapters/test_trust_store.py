@@ -14,8 +14,8 @@ from rotator.adapters.vault import VaultClient, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import TransientError
 from rotator.secret import Secret
-from tests.integration.adapters.openrouter.raw_server import RawServer, send_response
-from tests.support.loopback import CERTIFICATE
+from tests.support.network.loopback import CERTIFICATE
+from tests.support.openrouter.raw_server import RawServer, send_response
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.compatibility import api_snapshot
+from tests.support.releases import interface
 
-SHOWN = api_snapshot.documents()
+SHOWN = interface.documents()
 
 OLD_FIELDS = {
     "leader", "targets[].request", "targets[].steps", "retired",

@@ -14,9 +14,9 @@ from rotator.core.model.account_problems import ProblemKind
 from rotator.daemon import notifications
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import count_problems, running, wait_until_resynced, web_views
+from tests.support.daemon.harness import count_problems, running, wait_until_resynced, web_views
+from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 from tests.support.stand import eventually
-from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
 

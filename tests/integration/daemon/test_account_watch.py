@@ -12,9 +12,9 @@ from rotator.core.keys.model import NewKeySpec
 from rotator.daemon.account_watch import AccountWatcher
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.jobs import JobSet
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import EngineHarness
-from tests.unit.web.samples import Sample
+from tests.support.samples.fleets import Sample
 
 
 @pytest.mark.slow

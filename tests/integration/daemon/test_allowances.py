@@ -9,8 +9,8 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from rotator.web.app import WebApp, WebRequest
 from rotator.web.audit_recorder import AuditRecorder
-from tests.integration.daemon.harness import running
-from tests.support.existing_keys import make_key
+from tests.support.daemon.harness import running
+from tests.support.scenarios.existing_keys import make_key
 from tests.support.stand import FIELD, eventually
 
 GROUP = """

@@ -6,7 +6,7 @@ import logging
 
 from rotator.engine.selftest.throwaway import ThrowawayKeys
 from rotator.web.summary import collect_notices
-from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.stand import Stand
 
 

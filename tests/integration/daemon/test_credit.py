@@ -16,9 +16,9 @@ from rotator.engine.observation.key_listing import list_account_keys
 from rotator.engine.spend_monitor import poll_credit
 from rotator.events import AccountCredit, TargetAttention
 from rotator.web.summary import collect_notices
-from tests.integration.daemon.harness import running
+from tests.support.daemon.harness import running
+from tests.support.engine.harness import EngineHarness, target
 from tests.support.stand import Stand, eventually
-from tests.unit.engine.harness import EngineHarness, target
 
 NO_SPENDING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 

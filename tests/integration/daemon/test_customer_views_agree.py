@@ -16,13 +16,13 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import (
+from tests.support.daemon.harness import (
     running,
     wait_until_idle,
     wait_until_resynced,
     web_views,
 )
-from tests.support.customers import GROUP, SIBLING_GROUP, key_of, patch
+from tests.support.scenarios.customers import GROUP, SIBLING_GROUP, key_of, patch
 from tests.support.stand import FIELD
 from tests.support.tiers import FULL
 

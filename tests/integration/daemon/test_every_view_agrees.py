@@ -20,13 +20,13 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.core.reasons import Reason
 from rotator.sandbox.openrouter import ApiError
-from tests.integration.daemon.harness import (
+from tests.support.daemon.harness import (
     running,
     wait_until_idle,
     wait_until_resynced,
     web_views,
 )
-from tests.support.customers import GROUP, patch
+from tests.support.scenarios.customers import GROUP, patch
 from tests.support.stand import FIELD, eventually
 from tests.support.tiers import FULL
 

@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.http_server import ended, http_get, running, table
+from tests.support.daemon.http_server import ended, http_get, running, table
 from tests.support.stand import CALM, DUE, Stand, eventually
 
 VAULT_UNAVAILABLE = Fault(kind=FaultKind.ERROR, api="vault", path="*", status=503, count=None)

@@ -8,7 +8,7 @@ import pytest
 
 from rotator.engine.storage import ledger_changes
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import running, wait_until_resynced, web_views
+from tests.support.daemon.harness import running, wait_until_resynced, web_views
 from tests.support.stand import eventually
 
 INDEX = f"rotator/{ledger_changes.CHANGE_INDEX_DOCUMENT}"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
-from tests.support.customers import GROUP, key_of, patch
+from tests.support.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
+from tests.support.scenarios.customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand, eventually
 
 LIMITED = GROUP.replace('limit_reset = "monthly"', 'over_limit = "disable"')

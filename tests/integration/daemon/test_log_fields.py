@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.deployment.guides import blocks
+from tests.support.docs.guides import blocks
 
 
 def test_the_documented_filter_lists_the_new_keys(stand):

@@ -19,8 +19,8 @@ from rotator.daemon.controller.timers import TimerScheduler
 from rotator.daemon.loop import Daemon
 from rotator.engine.reconcile import ReconcileReport
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import running, wait_until_reconciled, wait_until_resynced
 from tests.support.clock import ShiftedClock, SkewedClock
+from tests.support.daemon.harness import running, wait_until_reconciled, wait_until_resynced
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
 EVERY_SECOND = """\

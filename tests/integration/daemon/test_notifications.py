@@ -28,12 +28,11 @@ from rotator.errors import AuditUnavailableError, ConfigurationError, TransientE
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
-from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.support.customers import GROUP, patch
+from tests.support.daemon.harness import running, wait_until_resynced
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind
 from tests.support.notifications import Receiver
-from tests.support.stand import Stand, eventually
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     FAILURE,
     HELD,
@@ -46,7 +45,8 @@ from tests.unit.core.builders import (
     snapshot,
     target,
 )  # fmt: skip
-from tests.unit.engine.harness import EngineHarness
+from tests.support.scenarios.customers import GROUP, patch
+from tests.support.stand import Stand, eventually
 
 BLOCKED = "The old key is still used."
 

@@ -14,8 +14,8 @@ from rotator.daemon.jobs import Job
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import count_problems, running, wait_until_resynced, web_views
-from tests.support.customers import GROUP
+from tests.support.daemon.harness import count_problems, running, wait_until_resynced, web_views
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import eventually
 
 NOTIFY = '[notify]\nto = [{ env = "DESTINATION" }]\n'

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rotator.engine.reconcile import ReconcileReport
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import running, wait_until_reconciled, wait_until_resynced
-from tests.support.customers import GROUP, PLANS, key_of, patch
+from tests.support.daemon.harness import running, wait_until_reconciled, wait_until_resynced
+from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand, eventually
 
 RARELY = 'resync = "1h"\nwatch = "1h"'

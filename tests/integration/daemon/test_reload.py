@@ -12,13 +12,13 @@ from rotator.config import Config
 from rotator.daemon.loop import Daemon
 from rotator.engine.context import Context
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import (
+from tests.support.clock import ShiftedClock, SkewedClock
+from tests.support.daemon.harness import (
     running,
     wait_until_reconciled,
     wait_until_resynced,
     wait_until_rotated,
 )
-from tests.support.clock import ShiftedClock, SkewedClock
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
 SLOW = 'every = "30d"\ngrace = "2s"\nquarantine = "10ms"\ndrain = { quiet_for = "10ms", deadline = "1d", then = "keep", evidence = "usage" }'

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.daemon.harness import running, wait_until_reconciled, wait_until_resynced
+from tests.support.daemon.harness import running, wait_until_reconciled, wait_until_resynced
 from tests.support.stand import CALM, eventually
 
 

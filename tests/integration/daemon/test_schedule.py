@@ -3,7 +3,7 @@
 import logging
 from datetime import datetime, timedelta
 
-from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.stand import eventually
 
 

@@ -10,9 +10,9 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter.records import key_hash
-from tests.integration.daemon.harness import running, wait_until_resynced, web_views
-from tests.integration.daemon.http_server import table
 from tests.support.clock import ShiftedClock
+from tests.support.daemon.harness import running, wait_until_resynced, web_views
+from tests.support.daemon.http_server import table
 from tests.support.stand import eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date")

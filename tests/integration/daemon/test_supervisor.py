@@ -21,7 +21,7 @@ from rotator.daemon.loop import Daemon
 from rotator.daemon.supervisor import SignalQueue, _run_until_stop_signal, supervise
 from rotator.daemon.systemd import SystemdNotifier
 from rotator.engine.customers.registry import CustomerRegistry
-from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.stand import CALM
 
 

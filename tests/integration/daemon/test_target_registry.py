@@ -9,7 +9,7 @@ from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.model.snapshot import Snapshot
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.engine.reconcile import ReconcileReport
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     FAILURE,
     HELD,
     HOUR,

@@ -20,16 +20,16 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
-from tests.integration.daemon.harness import (
+from tests.support.clock import ShiftedClock
+from tests.support.daemon.harness import (
     WATCH_EVERY_SECOND,
     running,
     wait_until_resynced,
     wait_until_rotated,
 )
-from tests.support.clock import ShiftedClock
 from tests.support.notifications import Receiver
+from tests.support.samples.builders import DAY, NOW
 from tests.support.stand import DUE, Stand, eventually
-from tests.unit.core.builders import DAY, NOW
 
 TARGETS = [f"t{number}" for number in range(12)]
 

@@ -13,7 +13,7 @@ from rotator.secret import Secret
 from rotator.web.app import WebApp
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.server import MAX_CONNECTIONS, open_listener, run_server_thread
-from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.fakes.clock import FakeClock
 from tests.support.stand import CALM, eventually
 

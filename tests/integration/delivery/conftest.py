@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from tests.support.application import Application
+from tests.support.scenarios.application import Application
 
 
 @pytest.fixture

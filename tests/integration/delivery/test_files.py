@@ -14,7 +14,7 @@ from rotator.adapters.clock import SystemClock
 from rotator.cli.common import target_format
 from rotator.core.ledger.model import MAX_DELETED_KEYS
 from rotator.secret import Secret
-from tests.support.application import NAME
+from tests.support.scenarios.application import NAME
 from tests.support.stand import eventually
 
 

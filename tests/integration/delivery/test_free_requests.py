@@ -6,9 +6,9 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.application import NAME, POLICY
-from tests.support.customers import GROUP, key_of, patch
-from tests.support.free_requests import FreeRequests
+from tests.support.scenarios.application import NAME, POLICY
+from tests.support.scenarios.customers import GROUP, key_of, patch
+from tests.support.scenarios.free_requests import FreeRequests
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 

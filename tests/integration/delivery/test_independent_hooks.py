@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from tests.support.application import NAME
+from tests.support.scenarios.application import NAME
 
 
 def share_key(app, *names):

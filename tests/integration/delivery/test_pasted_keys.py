@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.support.application import NAME
 from tests.support.fakes.applications import hash_key
+from tests.support.scenarios.application import NAME
 
 
 def test_a_key_that_is_only_in_a_comment_is_not_the_files_key(app):

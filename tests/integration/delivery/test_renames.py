@@ -9,7 +9,7 @@ import pytest
 
 from rotator.engine.actions import rename as rename_action
 from rotator.sandbox.openrouter import key_hash
-from tests.support.application import NAME, POLICY
+from tests.support.scenarios.application import NAME, POLICY
 
 pytestmark = pytest.mark.slow
 

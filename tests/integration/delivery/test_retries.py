@@ -8,7 +8,7 @@ import pytest
 
 from rotator.core.rules.delivery_retries import MAX_PROMPT_ATTEMPTS
 from rotator.sandbox.openrouter import key_hash
-from tests.support.application import NAME
+from tests.support.scenarios.application import NAME
 
 
 def fail_restart(app, *options, files=None):

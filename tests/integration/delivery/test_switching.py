@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.application import NAME, POLICY
+from tests.support.scenarios.application import NAME, POLICY
 
 
 def use_old_key(app, key, **after):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.application import NAME
+from tests.support.scenarios.application import NAME
 
 
 def is_rotated(app, days):

@@ -17,9 +17,9 @@ from rotator.adapters.embedded.lock import lock_exclusively
 from rotator.cli.commands import store
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility.history import PREVIOUS
-from tests.compatibility.stages import Program
 from tests.integration.embedded.harness import edit_state, run
-from tests.support.loopback import Receiver
+from tests.support.network.loopback import Receiver
+from tests.support.releases.stages import Program
 from tests.support.stand import eventually
 
 HOLD_LOCK = """

@@ -26,8 +26,8 @@ from rotator.errors import TransientError
 from rotator.ports import LedgerRecord
 from rotator.resources import find_shipped_file
 from rotator.services.store_move.references import rebase_parts
-from tests.deployment.guides import section_of
 from tests.integration.embedded.harness import GROUP, edit_state, run
+from tests.support.docs.guides import section_of
 from tests.support.stand import FIELD, Stand
 
 

@@ -13,8 +13,8 @@ import pytest
 from rotator.cli.config_lookup import find_default_config
 from rotator.config import load
 from tests.integration.embedded import newcomer
-from tests.support.loopback import CERTIFICATE
-from tests.support.network import Proxy, Tls
+from tests.support.network.loopback import CERTIFICATE
+from tests.support.network.obstacles import Proxy, Tls
 
 user = newcomer.user
 stand = newcomer.stand

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from rotator.cli.commands import uninstall
-from tests.deployment.guides import blocks
 from tests.integration.embedded.harness import set_local_clock
+from tests.support.docs.guides import blocks
 from tests.support.paths import ROOT
 
 GROUP = """

@@ -12,9 +12,9 @@ from rotator.adapters.clock import SystemClock
 from rotator.daemon.jobs import Job
 from rotator.daemon.notifications import NotificationLoop
 from rotator.wiring import create_runtime
-from tests.integration.daemon.harness import running
-from tests.support.loopback import Loopback, Receiver
-from tests.support.network import copy
+from tests.support.daemon.harness import running
+from tests.support.network.loopback import Loopback, Receiver
+from tests.support.network.obstacles import copy
 from tests.support.servers.vault_server import free_port
 from tests.support.stand import eventually
 

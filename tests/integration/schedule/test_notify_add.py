@@ -9,8 +9,8 @@ import pytest
 
 from rotator.adapters.notify import _load_destination, find_url_problem
 from rotator.secret import Secret
-from tests.deployment.guides import blocks
-from tests.support.loopback import Receiver
+from tests.support.docs.guides import blocks
+from tests.support.network.loopback import Receiver
 
 ADD = ("notify", "add", "--yes")
 

@@ -7,8 +7,8 @@ import os
 import pytest
 
 from rotator.config import load
-from tests.deployment.guides import blocks
-from tests.support.loopback import Receiver
+from tests.support.docs.guides import blocks
+from tests.support.network.loopback import Receiver
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from rotator.adapters import notify
 from rotator.core.model.health import Health
 from rotator.daemon.ping import PING_INTERVAL_SECONDS, PingJob
 from rotator.secret import Secret
-from tests.deployment.guides import blocks
-from tests.support.loopback import Receiver, drip, raw, read_message
+from tests.support.docs.guides import blocks
+from tests.support.network.loopback import Receiver, drip, raw, read_message
 from tests.support.stand import eventually
 
 INSTALL = ("service", "install", "--yes")

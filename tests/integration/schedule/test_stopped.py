@@ -10,7 +10,7 @@ import pytest
 from rotator.adapters.clock import SystemClock
 from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
-from tests.support.unmanaged import make_key
+from tests.support.scenarios.unmanaged import make_key
 
 pytestmark = pytest.mark.usefixtures("instant_sleep", "machine")
 

@@ -9,7 +9,7 @@ import pytest
 from rotator.core.model.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.sandbox.demo.story import NEXT_STEPS
-from tests.deployment.guides import blocks
+from tests.support.docs.guides import blocks
 
 ADVICE = "`rotator service install`"
 

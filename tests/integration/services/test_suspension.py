@@ -11,7 +11,7 @@ from rotator.services.common.errors import CancelledError
 from rotator.services.customers.changes import MassStop, select_customers
 from rotator.services.customers.suspension import SuspensionRequest, suspend_customers
 from rotator.services.customers.update import CustomerUpdateRequest, update_customers
-from tests.support.customers import GROUP, key_of, patch
+from tests.support.scenarios.customers import GROUP, key_of, patch
 from tests.support.stand import Stand
 
 CUSTOMERS = ("acme", "beta", "gamma", "delta")

@@ -10,7 +10,7 @@ import pytest
 
 from rotator.errors import AddressUnavailableError
 from rotator.web.server import open_listener
-from tests.integration.web.echo_server import (
+from tests.support.network.echo_server import (
     BIG_RESPONSE_LINES,
     connected,
     read_until_closed,

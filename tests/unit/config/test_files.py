@@ -9,7 +9,7 @@ import pytest
 
 from rotator.config import SecretResolver, SecretSource, load, parse
 from rotator.errors import ConfigurationError
-from tests.unit.config.samples import GOOD
+from tests.support.samples.config import GOOD
 
 
 def load_error(path: Path) -> str:

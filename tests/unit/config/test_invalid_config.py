@@ -10,7 +10,7 @@ import pytest
 
 from rotator.config import Config, parse
 from rotator.errors import ConfigurationError
-from tests.unit.config.samples import GOOD
+from tests.support.samples.config import GOOD
 
 FILE = Path("config.toml")
 COMMA_HINT = "a number cannot contain a comma: write 50.5 for 50,5, and 1000 for 1,000"

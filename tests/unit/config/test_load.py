@@ -41,7 +41,7 @@ from rotator.core.target import (
     Target,
 )
 from rotator.errors import ConfigurationError
-from tests.unit.config.samples import MINIMAL, read
+from tests.support.samples.config import MINIMAL, read
 
 FULL = """\
 instance = "test-1"

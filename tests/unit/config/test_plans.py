@@ -6,7 +6,7 @@ import pytest
 
 from rotator.core.customers.group import CustomerPlan
 from rotator.errors import ConfigurationError
-from tests.unit.config.samples import MINIMAL, read
+from tests.support.samples.config import MINIMAL, read
 
 GROUP = """
 [[group]]

@@ -54,7 +54,7 @@ from rotator.core.planner.key_records import (
 from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
-from tests.unit.core.builders import IDENTITY, INSTALLATION, NOW, SETTINGS, h
+from tests.support.samples.builders import IDENTITY, INSTALLATION, NOW, SETTINGS, h
 
 
 class SimulatedCrash(Exception):

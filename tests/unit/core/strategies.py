@@ -52,7 +52,7 @@ from rotator.core.target import (
     RotationWindow,
     Target,
 )
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     DRAWN_NONCE,
     HOUR,

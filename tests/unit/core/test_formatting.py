@@ -18,7 +18,7 @@ from rotator.core.formatting import (
     format_timestamp,
 )
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import NOW
+from tests.support.samples.builders import NOW
 
 
 def test_a_timestamp_has_milliseconds_and_ends_in_z() -> None:

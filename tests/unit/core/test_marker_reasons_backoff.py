@@ -18,7 +18,7 @@ from rotator.core.reasons import Reason
 from rotator.core.scheduling.schedule import BACKOFF_BASE, BACKOFF_CAP, compute_backoff
 from rotator.core.scheduling.timestamps import is_plausible_timestamp
 from rotator.core.target import SecretRef
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     FAILURE,
     HOUR,

@@ -8,7 +8,7 @@ from itertools import accumulate
 import pytest
 
 from rotator.core.model.run_history import RunHistory
-from tests.unit.core.builders import NOW
+from tests.support.samples.builders import NOW
 
 
 def has_stopped(gap_hours, silent_hours) -> bool:

@@ -21,8 +21,8 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from rotator.events import KeyDelete, Phase, Result
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import EngineHarness
 
 _REVOKED = "openrouter: whoami_management: the management key is refused"
 

@@ -10,8 +10,8 @@ import pytest
 from rotator.core.target import KeySettings
 from rotator.engine import reconcile
 from rotator.engine.rate_limiter import RateLimiter
+from tests.support.engine.harness import PATH, EngineHarness, target
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, EngineHarness, target
 
 
 def test_a_target_that_waits_for_a_pause_to_end_has_not_failed() -> None:

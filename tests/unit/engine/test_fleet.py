@@ -6,7 +6,7 @@ from rotator.core.keys.model import KeyLimit
 from rotator.engine.fleet.caches import SingleFlight
 from rotator.engine.fleet.key_index import KeyIndex
 from rotator.engine.fleet.trackers import DeadKeyTracker, FindingDeduplicator, LimitHistory
-from tests.unit.engine.harness import target
+from tests.support.engine.harness import target
 
 ONE, TWO = "1" * 64, "2" * 64
 A, B = target("a", path="secret/a"), target("b", path="secret/b")

@@ -21,9 +21,9 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.resync import close_interrupted_intents
 from rotator.events import Event, LedgerChange, Phase
 from rotator.secret import Secret
+from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD
 
 GOLDEN_TRACES = Path(__file__).with_name("golden_traces.txt").read_text(encoding="utf-8")
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.events import Phase
-from tests.unit.engine.harness import EngineHarness
+from tests.support.engine.harness import EngineHarness
 
 
 def test_a_first_key_is_made_for_a_target_without_one() -> None:

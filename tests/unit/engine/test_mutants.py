@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from rotator.core.planner import plan as planning
-from tests.unit.engine.invariants import BrokenInvariantError
-from tests.unit.engine.mutants import MUTANTS
+from tests.support.engine.invariants import BrokenInvariantError
+from tests.support.engine.mutants import MUTANTS
 
 TABLE = Path(__file__).with_name("mutants.md")
 MIN_MUTANTS = 28
@@ -20,7 +20,7 @@ MIN_MUTANTS = 28
 HEAD = """\
 # Mutants
 
-`tests/unit/engine/mutants.py` patches each of these bugs into rotator. The bug's scenario must then violate an invariant.
+`tests/support/engine/mutants.py` patches each of these bugs into rotator. The bug's scenario must then violate an invariant.
 `tests/unit/engine/test_mutants.py` runs the scenarios, and checks that this table is up to date.
 
 | bug | scenario | the violation's message contains |

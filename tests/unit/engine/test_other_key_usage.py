@@ -12,8 +12,8 @@ from rotator.core.spending.usage import OtherKeySpend, SpendAmount, format_perio
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.engine.usage import save_usage
-from tests.unit.core.builders import h, issued
-from tests.unit.engine.harness import EngineHarness
+from tests.support.engine.harness import EngineHarness
+from tests.support.samples.builders import h, issued
 
 DAY = timedelta(days=1)
 NAMES = "state/spend/key-names"

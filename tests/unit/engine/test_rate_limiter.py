@@ -13,8 +13,8 @@ from rotator.daemon.controller.watchdog import MAX_SECONDS_BETWEEN_CALLS
 from rotator.engine.rate_limiter import MAX_WAIT_SECONDS, RateLimiter, WritePriority
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.errors import ShutdownRequestedError, TransientError
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.clock import START, FakeClock
-from tests.unit.engine.harness import EngineHarness
 
 
 def test_writes_are_spaced_evenly_and_the_first_does_not_wait() -> None:

@@ -21,8 +21,8 @@ from rotator.errors import (
     TransientError,
     UnauthorizedError,
 )
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import EngineHarness
 
 
 @pytest.mark.parametrize(

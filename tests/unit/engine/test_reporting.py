@@ -15,9 +15,9 @@ from rotator.engine.operations.hold import place_hold
 from rotator.errors import TransientError
 from rotator.events import Phase
 from rotator.web.audit_recorder import AuditRecorder
+from tests.support.engine.delivery_harness import DeliveryHarness
+from tests.support.engine.harness import EngineHarness, operation, target
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.delivery_harness import DeliveryHarness
-from tests.unit.engine.harness import EngineHarness, operation, target
 
 MINUTE = timedelta(minutes=1)
 HOUR = timedelta(hours=1)

@@ -13,9 +13,9 @@ from rotator.engine.operations.customers import resume_customer
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.operations.suspend import suspend_customer
 from rotator.secret import Secret
-from tests.unit.engine.access import set_access, working_keys
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD, extract_key
+from tests.support.engine.access import set_access, working_keys
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD, extract_key
 from tests.unit.engine.observation.shared_key_harness import configure, harness_with_shared_key
 
 

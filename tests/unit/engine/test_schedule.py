@@ -13,8 +13,8 @@ from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.scheduling.schedule import compute_stable_jitter
 from rotator.core.target import RotationPolicy
 from rotator.engine.context import ledger_document_name
-from tests.unit.engine.harness import PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.harness import PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)

@@ -9,9 +9,9 @@ from rotator.core.model.backoff import RejectionStreak
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import reconcile
 from rotator.engine.resync import resync
+from tests.support.engine.harness import EngineHarness, target
 from tests.support.fakes.clock import START
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import EngineHarness, target
 
 NAMES = "abcde"
 

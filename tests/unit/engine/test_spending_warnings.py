@@ -10,8 +10,8 @@ import pytest
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import WARNING_THRESHOLDS_PERCENT
 from rotator.events import Event, TargetSpending
-from tests.unit.engine.spending_targets import TARGETS, WANTS
-from tests.unit.engine.year import Year
+from tests.support.engine.spending_targets import TARGETS, WANTS
+from tests.support.engine.year import Year
 
 
 @pytest.mark.slow

@@ -22,9 +22,11 @@ from rotator.engine.observation.observe import build_ledger_only_snapshot
 from rotator.engine.storage.chunking import read_chunked_document
 from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.engine.usage import save_usage, update_usage
+from tests.support.engine.harness import EngineHarness
+from tests.support.engine.spending_targets import TARGETS, WANTS
+from tests.support.engine.year import Year
 from tests.support.fakes.faults import Kind, nth
-from tests.support.tiers import FULL
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     claim,
     h,
     issued,
@@ -34,9 +36,7 @@ from tests.unit.core.builders import (
     snapshot,
     target,
 )
-from tests.unit.engine.harness import EngineHarness
-from tests.unit.engine.spending_targets import TARGETS, WANTS
-from tests.unit.engine.year import Year
+from tests.support.tiers import FULL
 
 DAY = timedelta(days=1)
 

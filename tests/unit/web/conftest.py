@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.fakes.clock import FakeClock
-from tests.unit.core.builders import NOW
+from tests.support.samples.builders import NOW
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from rotator.core.spending.thresholds import BudgetUsage
 from rotator.secret import Secret
 from rotator.web.app import WebApp, WebRequest, WebResponse
 from tests.support.fakes.clock import FakeClock
-from tests.unit.web.samples import app, fleet, sample_recorder
+from tests.support.samples.fleets import app, fleet, sample_recorder
 
 
 def get(whole: WebApp, path: str, host: str = "localhost") -> WebResponse:

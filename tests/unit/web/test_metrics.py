@@ -31,8 +31,15 @@ from rotator.web.metrics import (
 from rotator.web.overview import OverviewCache
 from tests.support.fakes.clock import FakeClock
 from tests.support.paths import ROOT
-from tests.unit.core.builders import DAY, NOW, plan
-from tests.unit.web.samples import Sample, Sink, fleet, healthy_snapshot, name_of, sample_recorder
+from tests.support.samples.builders import DAY, NOW, plan
+from tests.support.samples.fleets import (
+    Sample,
+    Sink,
+    fleet,
+    healthy_snapshot,
+    name_of,
+    sample_recorder,
+)
 
 
 class Line(NamedTuple):

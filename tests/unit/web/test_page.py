@@ -19,9 +19,8 @@ from rotator.core.target import SecretRef
 from rotator.web.app import WebApp, WebRequest
 from rotator.web.page import TARGETS_PER_PAGE, read_stylesheet, stylesheet_filename
 from tests.support.fakes.clock import FakeClock
-from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, plan
-from tests.unit.web.html import Page
-from tests.unit.web.samples import (
+from tests.support.samples.builders import DAY, HOUR, MINUTE, NOW, plan
+from tests.support.samples.fleets import (
     Sample,
     app,
     fleet,
@@ -31,6 +30,7 @@ from tests.unit.web.samples import (
     with_customers,
     with_ledger,
 )
+from tests.unit.web.html import Page
 
 
 def render_page(sample: Sample, clock: FakeClock, query: str = "", **state: Any) -> Page:

@@ -14,9 +14,9 @@ from rotator.core.model.own_problems import OwnProblemKind
 from rotator.daemon.controller.state import Outage
 from rotator.web.app import WebApp, WebRequest
 from tests.support.fakes.clock import FakeClock
-from tests.unit.core.builders import NOW
-from tests.unit.web.samples import fleet, sample_recorder
-from tests.unit.web.spending_samples import spending_state
+from tests.support.samples.builders import NOW
+from tests.support.samples.fleets import fleet, sample_recorder
+from tests.support.samples.spending import spending_state
 
 CAUSE = "Something odd"
 ROWS = {

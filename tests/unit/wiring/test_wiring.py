@@ -21,7 +21,7 @@ from rotator.errors import (
 from rotator.wiring import READ_ONLY_COMMANDS, Runtime, create_runtime
 from rotator.wiring.mode import Mode, Needs, resolve_needs
 from rotator.wiring.runtime import ReadOnlyAuditSink
-from tests.integration.adapters.openrouter.raw_server import RawServer, send_response
+from tests.support.openrouter.raw_server import RawServer, send_response
 from tests.support.stand import Stand
 
 

@@ -13,14 +13,14 @@ from rotator.core.ledger.model import AuditHead
 from rotator.errors import AuditUnavailableError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from tests.integration.adapters.audit.full_disk import file_size_limit
-from tests.integration.adapters.audit.samples import (
+from tests.support.clock import TickingClock
+from tests.support.samples.audit_events import (
     attention_event,
     finding_kinds,
     intent,
     outcome,
     verify_contents,
 )
-from tests.support.clock import TickingClock
 
 
 class BrokenPipe(io.BytesIO):

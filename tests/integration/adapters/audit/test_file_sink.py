@@ -31,7 +31,8 @@ from rotator.core.ledger.model import AuditHead
 from rotator.errors import AuditUnavailableError
 from rotator.ports import AuditSink, UnsettledIntent
 from tests.integration.adapters.audit.full_disk import file_size_limit
-from tests.integration.adapters.audit.samples import (
+from tests.support.clock import TickingClock
+from tests.support.samples.audit_events import (
     HISTORY,
     START,
     attention_event,
@@ -43,7 +44,6 @@ from tests.integration.adapters.audit.samples import (
     verify_contents,
     verify_paths,
 )
-from tests.support.clock import TickingClock
 from tests.support.stand import eventually
 
 
@@ -484,7 +484,7 @@ WRITER = textwrap.dedent("""
     import sys
     from rotator.adapters.audit import FileAuditTrail
     from rotator.adapters.clock import SystemClock
-    from tests.integration.adapters.audit.samples import attention_event
+    from tests.support.samples.audit_events import attention_event
     trail = FileAuditTrail(sys.argv[1], instance="prod", clock=SystemClock())
     print("ready", flush=True)
     while True:

@@ -23,7 +23,7 @@ from rotator.adapters.audit.format import (
 )
 from rotator.errors import AuditUnavailableError
 from rotator.events import Event, TargetAttention
-from tests.integration.adapters.audit.samples import CREATE, START, attention_event, intent
+from tests.support.samples.audit_events import CREATE, START, attention_event, intent
 
 POSITION = ChainPosition("4be1c0de4be1c0de", 6, "ab" * 32)
 

@@ -29,8 +29,8 @@ from rotator.events import (
     StepSettled,
     TargetAttention,
 )
-from tests.compatibility.stored_state import fixtures_of
-from tests.integration.adapters.audit.samples import (
+from tests.support.releases.stored_state import fixtures_of
+from tests.support.samples.audit_events import (
     NEW,
     OLD,
     SAMPLES,
@@ -38,7 +38,7 @@ from tests.integration.adapters.audit.samples import (
     encode_trail,
     lines_of,
 )
-from tests.unit.core.builders import ledger, retiring
+from tests.support.samples.builders import ledger, retiring
 
 DONE: dict[str, Any] = {"phase": Phase.OUTCOME, "result": Result.DONE}
 NEWER = "b1" * 32

@@ -12,7 +12,7 @@ import pytest
 
 from rotator.adapters.audit.reader import AuditHistory, open_audit_history
 from rotator.events import Event, KeyDisable
-from tests.integration.adapters.audit.samples import START, encode_trail, outcome
+from tests.support.samples.audit_events import START, encode_trail, outcome
 
 EVENT_COUNT = 3000
 """The number of events: one per minute, about 1.2 MB in total."""

@@ -12,8 +12,8 @@ import pytest
 from rotator.adapters.audit.format import ChainPosition, encode_event, field_names, parse_event
 from rotator.adapters.audit.schema import find_schema_violation
 from rotator.events import EVENT_TYPES, Event, Phase, Result
-from tests.integration.adapters.audit.samples import SAMPLES, START, verify_contents
 from tests.support.paths import ROOT
+from tests.support.samples.audit_events import SAMPLES, START, verify_contents
 
 DOCS = ROOT / "docs"
 PAGE = (DOCS / "audit.md").read_text(encoding="utf-8")

@@ -17,7 +17,8 @@ from rotator.adapters.clock import SystemClock
 from rotator.errors import AuditUnavailableError
 from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.ports import AuditSink
-from tests.integration.adapters.audit.samples import (
+from tests.support.clock import TickingClock
+from tests.support.samples.audit_events import (
     HISTORY,
     attention_event,
     encode_trail,
@@ -26,7 +27,6 @@ from tests.integration.adapters.audit.samples import (
     lines_of,
     verify_contents,
 )
-from tests.support.clock import TickingClock
 
 
 class LimitedStream(io.BytesIO):
@@ -132,7 +132,7 @@ def test_standard_output_carries_the_trail_and_nothing_is_left_in_its_buffer() -
     code = (
         "import sys; from rotator.adapters.audit import StreamAuditTrail\n"
         "from rotator.adapters.clock import SystemClock\n"
-        "from tests.integration.adapters.audit.samples import attention_event\n"
+        "from tests.support.samples.audit_events import attention_event\n"
         "trail = StreamAuditTrail(sys.stdout.buffer, instance='prod', clock=SystemClock())\n"
         "trail.append(attention_event()); trail.append(attention_event()); import os; os._exit(0)"
     )
@@ -146,7 +146,7 @@ def test_the_lines_of_processes_that_share_a_pipe_never_mix() -> None:
     code = (
         "import sys; from rotator.adapters.audit import StreamAuditTrail\n"
         "from rotator.adapters.clock import SystemClock\n"
-        "from tests.integration.adapters.audit.samples import attention_event\n"
+        "from tests.support.samples.audit_events import attention_event\n"
         "trail = StreamAuditTrail(sys.stdout.buffer, instance='prod', clock=SystemClock())\n"
         "for size in range(400): trail.append(attention_event('x' * size * 11))"
     )

@@ -17,7 +17,8 @@ from rotator.adapters.audit.findings import AuditFindingKind
 from rotator.adapters.audit.format import GENESIS_DIGEST, ChainPosition, encode_event, hash_line
 from rotator.adapters.audit.verify import read_lines, verify_audit_trail
 from rotator.events import EVENT_TYPES, Event, Result
-from tests.integration.adapters.audit.samples import (
+from tests.support.clock import TickingClock
+from tests.support.samples.audit_events import (
     HISTORY,
     START,
     append_after,
@@ -32,7 +33,6 @@ from tests.integration.adapters.audit.samples import (
     verify_contents,
     verify_paths,
 )
-from tests.support.clock import TickingClock
 
 VALID = encode_trail()
 LINES = lines_of(VALID)

@@ -10,13 +10,13 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.integration.adapters.audit.samples import (
+from tests.support.command_line import run_cli
+from tests.support.samples.audit_events import (
     HISTORY,
     attention_event,
     encode_trail,
     lines_of,
 )
-from tests.support.command_line import run_cli
 
 INTACT = encode_trail().decode()
 LINES = INTACT.splitlines()

@@ -19,14 +19,9 @@ from rotator.errors import (
     TransientError,
     UnauthorizedError,
 )
-from tests.integration.adapters.openrouter.conftest import (
-    HASH,
-    MANAGEMENT,
-    PLAINTEXT,
-    IssuerFor,
-    key_json,
-)
-from tests.integration.adapters.openrouter.raw_server import (
+from tests.integration.adapters.openrouter.conftest import MANAGEMENT, IssuerFor
+from tests.support.network.loopback import Reply, drip, hang_up, head, raw, silence
+from tests.support.openrouter.raw_server import (
     RawServer,
     error,
     page,
@@ -34,7 +29,7 @@ from tests.integration.adapters.openrouter.raw_server import (
     send_response,
     truncated,
 )
-from tests.support.loopback import Reply, drip, hang_up, head, raw, silence
+from tests.support.openrouter.responses import HASH, PLAINTEXT, key_json
 
 NEW = NewKeySpec(name="a key")
 COMPLETE_BODY = {"key": PLAINTEXT, "data": key_json()}

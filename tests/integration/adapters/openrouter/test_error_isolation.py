@@ -27,22 +27,16 @@ from rotator.errors import (
 )
 from rotator.ports import MintedKey
 from rotator.secret import Secret
-from tests.integration.adapters.openrouter.conftest import (
-    HASH,
-    MANAGEMENT,
-    PLAINTEXT,
-    IssuerFor,
-    key_json,
-    mock_response,
-)
-from tests.integration.adapters.openrouter.raw_server import (
+from tests.integration.adapters.openrouter.conftest import MANAGEMENT, IssuerFor
+from tests.support.clock import ManualClock
+from tests.support.network.loopback import Reply, hang_up
+from tests.support.openrouter.raw_server import (
     RawServer,
     error,
     send_response,
     truncated,
 )
-from tests.support.clock import ManualClock
-from tests.support.loopback import Reply, hang_up
+from tests.support.openrouter.responses import HASH, PLAINTEXT, key_json, mock_response
 
 BASE = "https://openrouter.invalid/api/v1"
 

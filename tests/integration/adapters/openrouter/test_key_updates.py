@@ -16,16 +16,17 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from rotator.secret import Secret
-from tests.integration.adapters.openrouter.conftest import HASH, IssuerFor, key_json
-from tests.integration.adapters.openrouter.raw_server import (
+from tests.integration.adapters.openrouter.conftest import IssuerFor
+from tests.support.clock import ManualClock
+from tests.support.network.loopback import Reply, hang_up, head, raw, silence
+from tests.support.openrouter.raw_server import (
     RawServer,
     error,
     page,
     send_response,
     truncated,
 )
-from tests.support.clock import ManualClock
-from tests.support.loopback import Reply, hang_up, head, raw, silence
+from tests.support.openrouter.responses import HASH, key_json
 
 PATCH, GET, DELETE = f"PATCH /keys/{HASH}", f"GET /keys/{HASH}", f"DELETE /keys/{HASH}"
 GONE = error(404, "Resource not found")

@@ -12,17 +12,18 @@ from hypothesis import strategies as st
 from rotator.adapters.openrouter import OpenRouterIssuer, listing
 from rotator.core.keys.model import IssuedKey, Workspace
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
-from tests.integration.adapters.openrouter.changing_account import Account, hash_of
-from tests.integration.adapters.openrouter.conftest import IssuerFor, key_json, mock_response
-from tests.integration.adapters.openrouter.raw_server import (
+from tests.integration.adapters.openrouter.conftest import IssuerFor
+from tests.support.clock import ManualClock
+from tests.support.network.loopback import Reply
+from tests.support.openrouter.changing_account import Account, hash_of
+from tests.support.openrouter.raw_server import (
     RawServer,
     error,
     page,
     send_response,
     truncated,
 )
-from tests.support.clock import ManualClock
-from tests.support.loopback import Reply
+from tests.support.openrouter.responses import key_json, mock_response
 
 BASE = "https://openrouter.invalid/api/v1"
 

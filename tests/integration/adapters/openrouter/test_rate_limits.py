@@ -9,10 +9,11 @@ import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
 from rotator.errors import TransientError
-from tests.integration.adapters.openrouter.conftest import HASH, NOW
-from tests.integration.adapters.openrouter.raw_server import RawServer, error, page
+from tests.integration.adapters.openrouter.conftest import NOW
 from tests.support.clock import ManualClock
-from tests.support.loopback import Reply
+from tests.support.network.loopback import Reply
+from tests.support.openrouter.raw_server import RawServer, error, page
+from tests.support.openrouter.responses import HASH
 
 IN_A_MINUTE = NOW + timedelta(minutes=1)
 SECONDS, MILLISECONDS = IN_A_MINUTE.timestamp(), IN_A_MINUTE.timestamp() * 1000

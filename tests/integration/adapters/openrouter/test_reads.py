@@ -13,21 +13,16 @@ from rotator.core.keys.attachments import AttachmentKind
 from rotator.core.keys.model import IssuedKey, KeySelfInfo, SpendCounters
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.secret import Secret
-from tests.integration.adapters.openrouter.conftest import (
-    HASH,
-    MANAGEMENT,
-    PLAINTEXT,
-    IssuerFor,
-    key_json,
-)
-from tests.integration.adapters.openrouter.raw_server import (
+from tests.integration.adapters.openrouter.conftest import MANAGEMENT, IssuerFor
+from tests.support.network.loopback import Reply, drip, hang_up, head, raw
+from tests.support.openrouter.raw_server import (
     RawServer,
     error,
     page,
     send_response,
     truncated,
 )
-from tests.support.loopback import Reply, drip, hang_up, head, raw
+from tests.support.openrouter.responses import HASH, PLAINTEXT, key_json
 
 
 def data(**other: Any) -> Reply:

@@ -12,9 +12,10 @@ import pytest
 from rotator.core.keys.model import NewKeySpec
 from rotator.errors import OutcomeUnknownError, TransientError
 from rotator.network.tls import create_tls_context
-from tests.integration.adapters.openrouter.conftest import HASH, PLAINTEXT, IssuerFor, key_json
-from tests.integration.adapters.openrouter.raw_server import RawServer, send_response
-from tests.support.loopback import CERTIFICATE, drip, head
+from tests.integration.adapters.openrouter.conftest import IssuerFor
+from tests.support.network.loopback import CERTIFICATE, drip, head
+from tests.support.openrouter.raw_server import RawServer, send_response
+from tests.support.openrouter.responses import HASH, PLAINTEXT, key_json
 
 NEW = NewKeySpec(name="a key")
 

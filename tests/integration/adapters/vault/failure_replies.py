@@ -17,7 +17,7 @@ from tests.integration.adapters.vault.raw_vault import (
     send_response,
     truncated,
 )
-from tests.support.loopback import Reply, drip, hang_up, head, raw, silence
+from tests.support.network.loopback import Reply, drip, hang_up, head, raw, silence
 
 MISMATCH = "check-and-set parameter did not match the current version"
 NO_ROUTE = 'no handler for route "secret/data/a". route entry not found.'

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from tests.support.loopback import Loopback, Message, Reply, head, raw, read_message
+from tests.support.network.loopback import Loopback, Message, Reply, head, raw, read_message
 
 DATE = "Wed, 04 Mar 2026 12:00:00 GMT"
 CREATED = "2026-03-04T11:59:59.123456789Z"

@@ -31,12 +31,12 @@ from rotator.adapters.vault.login import (
 )
 from rotator.errors import UnauthorizedError
 from rotator.secret import Secret
-from tests.contract.secret_store_contract import race
-from tests.deployment.guides import blocks
 from tests.integration.adapters.vault.conftest import Connect
 from tests.support.clock import ManualClock
+from tests.support.docs.guides import blocks
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
+from tests.support.threads import race
 
 POLICY = 'path "secret/data/methods/*" { capabilities = ["create", "update", "read"] }'
 

@@ -17,11 +17,11 @@ from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError, Transi
 from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret, SecretFields
 from rotator.wait_budget import WaitBudget
-from tests.e2e.proxy import Proxy, Response
 from tests.integration.adapters.vault.conftest import Connect
 from tests.integration.adapters.vault.raw_vault import RawVault, errors, value, written
 from tests.support.clock import ManualClock
-from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
+from tests.support.network.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
+from tests.support.network.proxy import Proxy, Response
 
 FIELDS = SecretFields({"KEY": "ours"})
 MISMATCH = errors(400, "check-and-set parameter did not match the current version")

@@ -31,13 +31,13 @@ from rotator.errors import (
     TransientError,
 )
 from rotator.secret import Secret, SecretFields
-from tests.contract.secret_store_contract import race
 from tests.integration.adapters.vault.conftest import TOKEN, Connect
 from tests.integration.adapters.vault.raw_vault import RawVault
 from tests.support.clock import ManualClock
-from tests.support.loopback import head, raw
+from tests.support.network.loopback import head, raw
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer, free_port
+from tests.support.threads import race
 
 LIBRARIES = [
     kind

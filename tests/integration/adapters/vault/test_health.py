@@ -14,7 +14,7 @@ from rotator.errors import OutcomeUnknownError, TransientError
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.vault.conftest import Connect
 from tests.integration.adapters.vault.raw_vault import RawVault, errors, page, send_response
-from tests.support.loopback import Reply, hang_up
+from tests.support.network.loopback import Reply, hang_up
 from tests.support.servers.vault_server import VaultServer
 
 

@@ -16,7 +16,6 @@ from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, LoginMethod, TokenLogin
 from rotator.errors import RejectedError, TransientError, UnauthorizedError
 from rotator.secret import Secret, SecretFields
-from tests.contract.secret_store_contract import race
 from tests.integration.adapters.vault.conftest import TOKEN, Connect
 from tests.integration.adapters.vault.raw_vault import (
     RawVault,
@@ -29,9 +28,10 @@ from tests.integration.adapters.vault.raw_vault import (
     written,
 )
 from tests.support.clock import ManualClock
-from tests.support.loopback import Loopback, Reply, hang_up
+from tests.support.network.loopback import Loopback, Reply, hang_up
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import eventually
+from tests.support.threads import race
 
 POLICY = """
 path "secret/data/login/*" { capabilities = ["create", "update", "read"] }

@@ -34,7 +34,7 @@ from tests.integration.adapters.vault.raw_vault import (
     value,
 )
 from tests.support.clock import ManualClock
-from tests.support.loopback import Reply
+from tests.support.network.loopback import Reply
 from tests.support.servers.vault_server import VaultServer
 
 UNUSABLE = [

@@ -31,7 +31,7 @@ from tests.integration.adapters.vault.raw_vault import (
     value,
     written,
 )
-from tests.support.loopback import Reply, hang_up
+from tests.support.network.loopback import Reply, hang_up
 
 FIELDS = SecretFields({"KEY": VALUE})
 

@@ -30,7 +30,7 @@ from tests.integration.adapters.vault.raw_vault import (
     page,
     send_response,
 )
-from tests.support.loopback import Reply, hang_up
+from tests.support.network.loopback import Reply, hang_up
 from tests.support.paths import ROOT
 
 FIELDS = SecretFields(

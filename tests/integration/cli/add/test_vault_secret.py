@@ -6,7 +6,7 @@ from pathlib import Path
 
 import hvac
 
-from tests.support.existing_keys import make_key, record_of
+from tests.support.scenarios.existing_keys import make_key, record_of
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import Stand
 

@@ -9,7 +9,7 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import Budget
-from tests.support.customers import GROUP, PLANS
+from tests.support.scenarios.customers import GROUP, PLANS
 from tests.support.stand import CALM, DUE, Stand, eventually
 
 

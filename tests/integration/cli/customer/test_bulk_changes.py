@@ -8,7 +8,7 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.confirmation import on_a_terminal
-from tests.support.customers import GROUP, PLANS, key_of, patch
+from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from rotator.core.customers.settings import SETTING_PARSERS
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.customers import GROUP, PLANS, key_of, patch, spend
+from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch, spend
 from tests.support.stand import CALM, Stand
 
 

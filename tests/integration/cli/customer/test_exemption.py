@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from tests.support.clock import shift_system_clock
-from tests.support.customers import GROUP, PLANS
-from tests.support.existing_keys import hash_of, import_rows, make_key, record_of, run
+from tests.support.scenarios.customers import GROUP, PLANS
+from tests.support.scenarios.existing_keys import hash_of, import_rows, make_key, record_of, run
 from tests.support.stand import FIELD
 
 pytestmark = pytest.mark.usefixtures("fixed_date")

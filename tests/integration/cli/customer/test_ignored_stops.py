@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.support.customers import GROUP, key_of, patch
+from tests.support.daemon.harness import running, wait_until_resynced
+from tests.support.scenarios.customers import GROUP, key_of, patch
 from tests.support.stand import CALM, eventually
 
 PRIVATE = "card 4242 was declined"

@@ -10,7 +10,7 @@ from click.testing import Result
 
 from rotator.core.customers.settings import SETTING_PARSERS
 from tests.support.command_line import run_cli
-from tests.support.customers import GROUP, PLANS, key_of, patch
+from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand
 
 

@@ -10,8 +10,15 @@ from rotator.core.formatting import format_utc_day
 from rotator.core.keys.marker import KeyMarker
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.csv_import import workflow
-from tests.support.customers import GROUP, PLANS, key_of, patch
-from tests.support.existing_keys import IMPORT, hash_of, import_rows, make_key, record_of, run
+from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch
+from tests.support.scenarios.existing_keys import (
+    IMPORT,
+    hash_of,
+    import_rows,
+    make_key,
+    record_of,
+    run,
+)
 from tests.support.stand import FIELD, Stand
 
 pytestmark = pytest.mark.usefixtures("fixed_date")

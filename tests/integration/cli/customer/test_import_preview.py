@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.customers import GROUP
-from tests.support.existing_keys import import_rows, make_key, run
+from tests.support.scenarios.customers import GROUP
+from tests.support.scenarios.existing_keys import import_rows, make_key, run
 
 DIGITS = "0123456789abcdef" * 4
 LABEL = "sk-or-v1-abc...123"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.customers import SIBLING_GROUP, key_of, spend
+from tests.support.scenarios.customers import SIBLING_GROUP, key_of, spend
 from tests.support.stand import CALM, Stand
 
 pytestmark = pytest.mark.slow

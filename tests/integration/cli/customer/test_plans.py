@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.support.customers import GROUP, PLANS, key_of, patch
+from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand
 
 BACKGROUND = """

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.customers import GROUP, PLANS
 from tests.support.programs import find_program
+from tests.support.scenarios.customers import GROUP, PLANS
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, Stand
 

@@ -9,8 +9,8 @@ import httpx
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.customers import GROUP, key_of, patch
-from tests.support.existing_keys import import_rows, make_key, record_of, run
+from tests.support.scenarios.customers import GROUP, key_of, patch
+from tests.support.scenarios.existing_keys import import_rows, make_key, record_of, run
 from tests.support.stand import CALM, Stand
 
 GROUP_WITH_TWO_LISTS = GROUP.replace('"secret/customers"', '["secret/one", "secret/two"]')

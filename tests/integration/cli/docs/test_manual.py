@@ -14,7 +14,7 @@ from rotator.cli.commands import docs as docs_command
 from rotator.cli.common.markdown import render_markdown
 from rotator.services import manual
 from tests.support.command_line import run_cli
-from tests.support.markdown import part
+from tests.support.docs.markdown import part
 from tests.support.paths import ROOT
 
 BACKUP = """\

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cli.leaked.harness import works
-from tests.support.customers import GROUP
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import FIELD, Stand
 
 WITH_FULL_DISK = """\

@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.sandbox.openrouter import ApiError, key_hash
-from tests.support.delays import measured_delays
-from tests.support.unmanaged import monitor_unmanaged_keys
+from tests.support.scenarios.delays import measured_delays
+from tests.support.scenarios.unmanaged import monitor_unmanaged_keys
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "instant_sleep")
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.network import closed_port
+from tests.support.network.obstacles import closed_port
 from tests.support.stand import DUE, Stand, eventually
 
 Arrange = Callable[[Stand], None]

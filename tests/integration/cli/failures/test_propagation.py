@@ -10,7 +10,7 @@ import pytest
 from rotator.core.keys.model import ASSUMED_PROPAGATION_SECONDS
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.leak_response.propagation import MAX_WAIT_SECONDS
-from tests.support.customers import GROUP, patch
+from tests.support.scenarios.customers import GROUP, patch
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ from click.testing import Result
 from rotator.config import SecretSource, load
 from rotator.sandbox.server import Sandbox
 from tests.integration.cli.init.newcomer import Newcomer
-from tests.support.loopback import CERTIFICATE
-from tests.support.network import Proxy, Tls
+from tests.support.network.loopback import CERTIFICATE
+from tests.support.network.obstacles import Proxy, Tls
 
 CLOSED_PORT = "http://127.0.0.1:1"
 

@@ -13,11 +13,11 @@ import pytest
 from rotator import __version__
 from rotator.adapters.clock import SystemClock
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.deployment.guides import blocks
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
-from tests.repo.documented_commands import run
+from tests.support.docs.documented_commands import run
+from tests.support.docs.guides import blocks
+from tests.support.scenarios.unmanaged import make_key
 from tests.support.stand import eventually
-from tests.support.unmanaged import make_key
 
 POLICY = 'every = "75d"\nmax_age = "80d"\ngrace = "4d"'
 RULE = ("keys", "--older-than", "90d", "--since")

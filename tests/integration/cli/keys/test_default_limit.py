@@ -12,9 +12,9 @@ from rotator.adapters.notify import Notifier
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.web.summary import collect_notices
 from tests.integration.cli.init.newcomer import Newcomer
-from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.daemon.harness import running, wait_until_resynced
+from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 from tests.support.stand import Stand, eventually
-from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
 

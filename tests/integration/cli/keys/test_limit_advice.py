@@ -6,8 +6,8 @@ import pytest
 
 from rotator.adapters.notify import Notifier
 from tests.support.command_line import run_cli
+from tests.support.scenarios.unmanaged import make_key
 from tests.support.stand import Stand
-from tests.support.unmanaged import make_key
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
 

@@ -12,7 +12,7 @@ import pytest
 from rotator.adapters.notify import Notifier
 from rotator.core.formatting import quote_untrusted
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.unmanaged import make_key
+from tests.support.scenarios.unmanaged import make_key
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.unmanaged import make_key, monitor_unmanaged_keys
+from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 

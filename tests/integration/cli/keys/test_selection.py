@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.unmanaged import make_key
+from tests.support.scenarios.unmanaged import make_key
 
 
 def test_a_key_is_selected_by_its_name_unless_that_is_ambiguous(stand) -> None:

@@ -14,8 +14,8 @@ from rotator.core.keys.marker import KeyMarker
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
 from tests.integration.cli.leaked.harness import Ran, hashed, leaked, on_a_terminal, run, works
-from tests.support.customers import GROUP
-from tests.support.network import closed_port
+from tests.support.network.obstacles import closed_port
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import FIELD, QUICK, Stand, eventually
 
 

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.integration.cli.leaked.harness import works
-from tests.support.loopback import CERTIFICATE
-from tests.support.network import Proxy, Tls, silent
+from tests.support.network.loopback import CERTIFICATE
+from tests.support.network.obstacles import Proxy, Tls, silent
 from tests.support.stand import Stand
 
 TWO_ADDRESSES = """\

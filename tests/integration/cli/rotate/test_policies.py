@@ -9,7 +9,7 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import key_hash
-from tests.support.policies import EMERGENCY, TAGS, adopt, newest, output
+from tests.support.scenarios.policies import EMERGENCY, TAGS, adopt, newest, output
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.slow

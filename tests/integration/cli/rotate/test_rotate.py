@@ -13,7 +13,7 @@ from rotator.errors import AuditUnavailableError
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.wiring import Runtime
 from tests.integration.cli.confirmation import on_a_terminal
-from tests.integration.daemon.harness import running, wait_until_reconciled
+from tests.support.daemon.harness import running, wait_until_reconciled
 from tests.support.stand import BLOCKING, CALM, FIELD, Stand, eventually
 
 MINTED = Fault(

@@ -10,7 +10,7 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
-from tests.support.pause import pause
+from tests.support.processes.pause import pause
 from tests.support.stand import CALM, Stand, eventually
 
 pytestmark = pytest.mark.slow

@@ -16,8 +16,8 @@ import pytest
 from rotator.cli.common.daemon_stdout import open_daemon_stdout, parse_daemon_config_path
 from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
 from rotator.sandbox.vault import VaultError
-from tests.integration.adapters.audit.samples import verify_contents
 from tests.support.paths import EXECUTABLE
+from tests.support.samples.audit_events import verify_contents
 from tests.support.stand import Stand, eventually
 
 OWN_STDOUT_WARNING = "writing audit events to this command's standard output"

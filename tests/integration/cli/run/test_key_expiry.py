@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from tests.support.expiring_keys import (
+from tests.support.scenarios.expiring_keys import (
     DAY,
     AdvanceClock,
     serve_expiring_key,

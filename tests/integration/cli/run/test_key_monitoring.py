@@ -14,9 +14,9 @@ from rotator.daemon.account_watch import AccountWatcher
 from rotator.daemon.jobs import JobSet
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.daemon.harness import running, wait_until_resynced
+from tests.support.scenarios.unmanaged import make_key
 from tests.support.stand import Stand, eventually
-from tests.support.unmanaged import make_key
 
 
 @pytest.fixture

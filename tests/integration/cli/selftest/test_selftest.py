@@ -24,11 +24,11 @@ from rotator.sandbox.openrouter import key_hash
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
 from tests.integration.cli.selftest.harness import add_key
 from tests.support.command_line import run_cli
-from tests.support.delays import measured_delays
-from tests.support.loopback import CERTIFICATE
-from tests.support.markdown import FENCE, first_column, part
-from tests.support.network import Proxy, Tls
+from tests.support.docs.markdown import FENCE, first_column, part
+from tests.support.network.loopback import CERTIFICATE
+from tests.support.network.obstacles import Proxy, Tls
 from tests.support.paths import ROOT
+from tests.support.scenarios.delays import measured_delays
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.usefixtures("instant_sleep")

@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.spending import usage
-from tests.integration.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
-from tests.support.customers import GROUP, key_of
+from tests.support.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
+from tests.support.scenarios.customers import GROUP, key_of
 from tests.support.stand import FIELD, Stand, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("fixed_date")]

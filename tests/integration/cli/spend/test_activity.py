@@ -16,8 +16,8 @@ from rotator.core.ledger.model import MAX_DELETED_KEYS
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter.records import key_hash
 from tests.integration.cli.terminal import on_a_terminal
-from tests.support.customers import GROUP
-from tests.support.markdown import blocks
+from tests.support.docs.markdown import blocks
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import QUICK
 
 pytestmark = pytest.mark.usefixtures("fixed_date")

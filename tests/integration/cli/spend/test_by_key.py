@@ -9,12 +9,12 @@ import pytest
 from rotator.core.keys.marker import KeyMarker
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
-from tests.integration.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
 from tests.integration.embedded.harness import run
-from tests.support import customers
-from tests.support.spending import read_key_amounts, read_key_rows
+from tests.support.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
+from tests.support.scenarios import customers
+from tests.support.scenarios.spending import read_key_amounts, read_key_rows
+from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 from tests.support.stand import eventually
-from tests.support.unmanaged import make_key, monitor_unmanaged_keys
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.customers import GROUP, key_of, patch
+from tests.support.scenarios.customers import GROUP, key_of, patch
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 

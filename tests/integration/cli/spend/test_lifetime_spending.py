@@ -6,9 +6,9 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support import customers
-from tests.support.customers import GROUP
-from tests.support.existing_keys import import_rows, make_key
+from tests.support.scenarios import customers
+from tests.support.scenarios.customers import GROUP
+from tests.support.scenarios.existing_keys import import_rows, make_key
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 

@@ -9,8 +9,8 @@ import pytest
 from rotator.adapters.clock import SystemClock
 from rotator.core.keys.marker import KeyMarker
 from rotator.engine.storage.usage_reports import KEY_USAGE_NAME
-from tests.support.application import NAME, POLICY
-from tests.support.customers import GROUP, key_of
+from tests.support.scenarios.application import NAME, POLICY
+from tests.support.scenarios.customers import GROUP, key_of
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.usefixtures("fixed_date")

@@ -26,10 +26,10 @@ from rotator.core.keys.model import get_limit_period_end
 from rotator.core.spending.usage import SpendAmount, UsageSnapshot, format_period_name
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.terminal import on_a_terminal
-from tests.support.customers import GROUP, key_of
 from tests.support.paths import ROOT
+from tests.support.scenarios.customers import GROUP, key_of
+from tests.support.scenarios.spending import NOVEMBER
 from tests.support.servers.vault_server import VaultServer
-from tests.support.spending import NOVEMBER
 from tests.support.stand import QUICK, Stand, eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
@@ -328,7 +328,7 @@ def test_the_documented_spending_commands_run(november: Stand, tmp_path: Path) -
         assert shown in script
         script = script.replace(shown, real)
     assert script.count("rotator ") >= 6
-    program = f"{sys.executable} -m tests.e2e.clock_offset {november.times.offset.total_seconds()}"
+    program = f"{sys.executable} -m tests.support.processes.clock_offset {november.times.offset.total_seconds()}"
     script = f'rotator() {{ PYTHONPATH={ROOT} {program} "$@"; }}\n{script}'
     environment = {
         **november.environment,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
-from tests.support.application import NAME
-from tests.support.unmanaged import make_key, monitor_unmanaged_keys
+from tests.support.scenarios.application import NAME
+from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 

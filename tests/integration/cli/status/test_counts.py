@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.customers import GROUP, patch
+from tests.support.scenarios.customers import GROUP, patch
 from tests.support.stand import CALM, Stand
 
 

@@ -15,8 +15,8 @@ from rotator.core.planner.plan import plan_target
 from rotator.core.planner.status import build_target_status
 from rotator.core.target import NO_EXPIRY, KeySettings
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.samples.builders import DAY, NOW, WRITTEN, ledger, served, snapshot, target
 from tests.support.stand import QUICK, Stand, eventually
-from tests.unit.core.builders import DAY, NOW, WRITTEN, ledger, served, snapshot, target
 
 
 def test_a_named_target_is_shown_with_whole_hashes_and_what_each_old_key_waits_for(

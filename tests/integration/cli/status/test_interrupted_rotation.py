@@ -17,15 +17,15 @@ from rotator.core.planner.status import TargetStatus, build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.engine.observation.observe import observe
 from rotator.services.status.report import StatusReport, StatusRow
-from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.faults import (
+from tests.support.engine.faults import (
     all_keys_rejected,
     for_a_while,
     forbidden,
     new_keys_rejected,
     sealed,
 )
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
+from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
+from tests.support.fakes.faults import Kind, nth
 
 
 def shown(harness: EngineHarness) -> TargetStatus:

@@ -16,11 +16,11 @@ from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.daemon.loop import Daemon
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, write_liveness
 from rotator.errors import AuditUnavailableError
-from tests.integration.daemon.harness import running
+from tests.support.daemon.harness import running
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind
+from tests.support.samples.builders import NOW
 from tests.support.stand import Stand, eventually
-from tests.unit.core.builders import NOW
-from tests.unit.engine.harness import EngineHarness
 
 LIVENESS_PATH = f"rotator/{LIVENESS_DOCUMENT}"
 

@@ -12,8 +12,8 @@ from rotator.adapters.clock import SystemClock
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.leaked.harness import hashed, leaked, on_a_terminal
 from tests.integration.cli.vault.harness import prepared
-from tests.integration.daemon.harness import running
-from tests.support.customers import GROUP
+from tests.support.daemon.harness import running
+from tests.support.scenarios.customers import GROUP
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, QUICK, Stand, eventually
 

@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from tests.support.customers import GROUP
+from tests.support.scenarios.customers import GROUP
 
 ACCEPTED = {
     "5/week": (5, "weekly"),

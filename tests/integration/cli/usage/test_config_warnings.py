@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from tests.support.customers import GROUP, patch
 from tests.support.paths import ROOT
+from tests.support.scenarios.customers import GROUP, patch
 from tests.support.stand import Stand
 
 GUIDE = ROOT / "docs" / "schedule.md"

@@ -10,11 +10,11 @@ import pytest
 from rotator.cli import exit_codes
 from rotator.cli.app import cli
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.compatibility import api_snapshot
-from tests.compatibility.stored_state import fixtures_of
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
-from tests.support.customers import GROUP
 from tests.support.paths import ROOT
+from tests.support.releases import interface
+from tests.support.releases.stored_state import fixtures_of
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import DUE, Stand, eventually
 
 PAGE = ROOT / "docs" / "json.md"
@@ -32,9 +32,7 @@ RENAMED_VALUES = [
 
 def test_the_samples_cover_exactly_the_commands_that_accept_json() -> None:
     """Subcommands with the same output shape share one sample, under their group's name."""
-    commands = (
-        name for name, options in api_snapshot.commands(cli, "rotator") if "--json" in options
-    )
+    commands = (name for name, options in interface.commands(cli, "rotator") if "--json" in options)
     names = [name.removeprefix("rotator ").replace("run", "run --once") for name in commands]
     # The samples keep the released name of the `customer` command.
     names = [re.sub(r"^customers? ", "member ", name) for name in names]
@@ -121,13 +119,11 @@ def test_a_due_target_shows_what_would_be_done(stand: Stand) -> None:
 def test_each_enum_value_of_0_1_0_exists_or_is_documented_as_replaced() -> None:
     old = {word for row in RENAMED_VALUES for word in re.findall(r"`(\w+)`", row[1])}
     for kind, released in FIRST_RELEASE["words"].items():
-        assert set(released) - set(api_snapshot.enum_values(*api_snapshot.WORDS[kind])) <= old, kind
+        assert set(released) - set(interface.enum_values(*interface.WORDS[kind])) <= old, kind
 
 
 def test_each_documented_replacement_for_an_enum_value_exists() -> None:
-    words = {
-        word for where in api_snapshot.WORDS.values() for word in api_snapshot.enum_values(*where)
-    }
+    words = {word for where in interface.WORDS.values() for word in interface.enum_values(*where)}
     for _, old, today in RENAMED_VALUES:
         assert set(re.findall(r"`(\w+)`", today)) <= words, old
 

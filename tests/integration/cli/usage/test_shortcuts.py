@@ -9,7 +9,7 @@ import pytest
 from rotator.engine.customers import registry
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.command_line import run_cli as run
-from tests.support.customers import GROUP, patch
+from tests.support.scenarios.customers import GROUP, patch
 from tests.support.stand import Stand
 
 

@@ -21,9 +21,9 @@ from rotator.cli.wrapping import wrap_line
 from rotator.core.formatting import format_age, format_time_until
 from tests.integration.cli.terminal import on_a_terminal
 from tests.support.command_line import run_cli
-from tests.support.customers import GROUP, PLANS
 from tests.support.forkserver import ForkedCommand
 from tests.support.paths import EXECUTABLE
+from tests.support.scenarios.customers import GROUP, PLANS
 from tests.support.stand import Stand
 
 

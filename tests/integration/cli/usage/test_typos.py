@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.command_line import run_cli
-from tests.support.customers import GROUP
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import Stand
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.customers import GROUP
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import Stand
 
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from tests.e2e.proxy import Forward, Proxy, Request, Response
 from tests.integration.cli.leaked.harness import works
-from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
+from tests.support.network.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
+from tests.support.network.proxy import Forward, Proxy, Request, Response
 from tests.support.stand import Stand
 
 

@@ -7,7 +7,7 @@ from copy import deepcopy
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.customers import GROUP, key_of, patch
+from tests.support.scenarios.customers import GROUP, key_of, patch
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.slow

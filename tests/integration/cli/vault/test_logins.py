@@ -18,10 +18,10 @@ import pytest
 from rotator.adapters.notify import Notifier
 from rotator.daemon.notifications import NotificationLoop
 from rotator.secret import Secret
-from tests.deployment.guides import blocks
 from tests.integration.cli.leaked.harness import leaked, works
-from tests.integration.daemon.harness import running
 from tests.support.clock import shift_system_clock
+from tests.support.daemon.harness import running
+from tests.support.docs.guides import blocks
 from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer, free_port
 from tests.support.stand import FIELD, Stand, eventually

@@ -12,7 +12,7 @@ from pathlib import Path
 import hvac
 import pytest
 
-from tests.support.markdown import blocks
+from tests.support.docs.markdown import blocks
 from tests.support.paths import EXECUTABLE
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import FIELD, QUICK, Stand, eventually

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from tests.support.application import NAME, POLICY
+from tests.support.scenarios.application import NAME, POLICY
 from tests.support.stand import Stand
 
 

@@ -14,7 +14,7 @@ from rotator.adapters.clock import SystemClock
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.add import workflow
 from tests.support.clock import shift_system_clock
-from tests.support.customers import GROUP
+from tests.support.scenarios.customers import GROUP
 from tests.support.stand import FIELD
 
 RESTART = "test ! -e broken"

@@ -12,8 +12,8 @@ from rotator.core.customers.roster import Roster, SyncResult, decode_roster, enc
 from rotator.core.customers.sync import sync_roster
 from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
-from tests.unit.core.builders import DAY, NOW
-from tests.unit.core.customers.builders import GROUP
+from tests.support.samples.builders import DAY, NOW
+from tests.support.samples.customers import GROUP
 
 SHOP = replace(
     GROUP,

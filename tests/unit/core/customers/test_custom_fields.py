@@ -13,8 +13,8 @@ from rotator.core.customers.settings import merge_settings
 from rotator.core.customers.stale_writes import restore_roster_settings
 from rotator.core.customers.sync import sync_roster
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import NOW
-from tests.unit.core.customers.builders import FACTS, GROUP, sync_in_order, targets
+from tests.support.samples.builders import NOW
+from tests.support.samples.customers import FACTS, GROUP, sync_in_order, targets
 
 NO_LIMIT = replace(GROUP, key=KeySettings(), max_limit=None)
 

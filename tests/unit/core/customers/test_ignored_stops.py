@@ -6,7 +6,7 @@ import pytest
 
 from rotator.core.customers.ignored_stops import find_ignored_stops
 from rotator.core.target import AccessState
-from tests.unit.core.customers.builders import FACTS, sync_in_order
+from tests.support.samples.customers import FACTS, sync_in_order
 
 
 @pytest.mark.parametrize(

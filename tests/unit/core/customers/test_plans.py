@@ -19,8 +19,8 @@ from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.rules.attachment_inheritance import compute_next_key_attachments
 from rotator.core.target import AccessState, KeySettings
-from tests.unit.core.builders import DAY, HOUR, NOW, A, ledger, served
-from tests.unit.core.customers.builders import FAST, GROUP
+from tests.support.samples.builders import DAY, HOUR, NOW, A, ledger, served
+from tests.support.samples.customers import FAST, GROUP
 
 PRO = CustomerPlan(limit=50.0, limit_reset="monthly", policy="fast")
 SOLD = replace(GROUP, plans={"free": CustomerPlan(limit=5.0), "pro": PRO})

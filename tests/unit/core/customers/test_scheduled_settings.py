@@ -27,8 +27,8 @@ from rotator.core.customers.sync import may_lower_limits, sync_roster
 from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import AccessState
-from tests.unit.core.builders import DAY, HOUR, NOW
-from tests.unit.core.customers.builders import GROUP, MANY
+from tests.support.samples.builders import DAY, HOUR, NOW
+from tests.support.samples.customers import GROUP, MANY
 
 PLANS = replace(GROUP, plans={"free": CustomerPlan(limit=2.0), "pro": CustomerPlan(limit=50.0)})
 RENEWS = datetime.combine((NOW + 20 * DAY).date(), datetime.min.time(), UTC)

@@ -19,8 +19,8 @@ from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import AccessState, KeySettings, RotationPolicy, SafetyThreshold, Target
 from tests.support.paths import ROOT
-from tests.unit.core.builders import DAY, HOUR, NOW
-from tests.unit.core.customers.builders import FAST, GROUP, MANY, sync_in_order, targets
+from tests.support.samples.builders import DAY, HOUR, NOW
+from tests.support.samples.customers import FAST, GROUP, MANY, sync_in_order, targets
 
 
 def acme(*steps: Any) -> Target:

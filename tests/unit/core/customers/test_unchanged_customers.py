@@ -19,8 +19,8 @@ from rotator.core.customers.stale_writes import replay_list_versions
 from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import DAY, HOUR, NOW
-from tests.unit.core.customers.builders import GROUP
+from tests.support.samples.builders import DAY, HOUR, NOW
+from tests.support.samples.customers import GROUP
 
 IDS = [*(f"c{number}" for number in range(16)), "not valid"]
 PLANS = {

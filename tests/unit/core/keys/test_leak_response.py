@@ -21,7 +21,7 @@ from rotator.core.keys.leak_response import (
 from rotator.core.keys.owner import UNKNOWN_OWNER, KeyOwner, KeyRole
 from rotator.core.ledger.edits import MarkKeyCompromised
 from rotator.core.ledger.model import RemovalMode
-from tests.unit.core.builders import A, B, C, ledger, retiring, served
+from tests.support.samples.builders import A, B, C, ledger, retiring, served
 
 SERVED, OLD = KeyOwner(KeyRole.SERVED, "chat"), KeyOwner(KeyRole.OLD, "chat")
 LOST, ANOTHER = KeyOwner(KeyRole.LEFT_BEHIND, "chat"), KeyOwner(KeyRole.OF_ANOTHER, "chat")

@@ -34,7 +34,7 @@ from rotator.core.reasons import Reason
 from rotator.core.scheduling.durations import MAX_DURATION
 from rotator.core.stored import Stored
 from rotator.core.target import DeadlineAction, DrainEvidence
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     FAILURE,
     HELD,
     NONCE,

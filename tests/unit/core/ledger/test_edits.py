@@ -24,7 +24,7 @@ from rotator.core.ledger.model import (
 )
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     FAILURE,
     FOREIGN,

@@ -7,7 +7,7 @@ from dataclasses import replace
 from rotator.core.ledger.history import build_ledger_history, find_key_replaced_near
 from rotator.core.ledger.model import FailureRecord, Hold
 from rotator.core.reasons import Reason
-from tests.unit.core.builders import DAY, HOUR, NOW, A, B, h, ledger, retiring, served
+from tests.support.samples.builders import DAY, HOUR, NOW, A, B, h, ledger, retiring, served
 
 C = h("c")
 

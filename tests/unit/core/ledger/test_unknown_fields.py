@@ -15,7 +15,7 @@ from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_l
 from rotator.core.ledger.model import ClaimKind, Ledger
 from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.core.reasons import Reason
-from tests.unit.core.builders import A, B, C, claim, ledger, quarantined, retiring, served
+from tests.support.samples.builders import A, B, C, claim, ledger, quarantined, retiring, served
 from tests.unit.core.strategies import ledgers
 
 

@@ -15,7 +15,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.rotation import compute_rotation_due
 from rotator.core.reasons import Reason
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     ABSENT,
     DAY,
     FOREIGN,

@@ -12,7 +12,7 @@ from rotator.core.ledger.model import Deactivation, Ledger
 from rotator.core.model.actions import RotateKey
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     HELD,
     HOUR,
     IDENTITY,

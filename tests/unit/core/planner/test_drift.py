@@ -29,7 +29,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.drain import RetirementStage, compute_stage
 from rotator.core.scheduling.schedule import RotationDue
 from rotator.core.target import KeySettings, OnDisabledAction
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     ABSENT,
     DAY,
     DELETED,

@@ -16,7 +16,7 @@ from rotator.core.model.snapshot import KeyLookupResult, Snapshot
 from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import NO_EXPIRY, AccessState, KeySettings, Target
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     MINUTE,
     NOW,

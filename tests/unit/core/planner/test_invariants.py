@@ -34,7 +34,7 @@ from rotator.core.planner.invariants import assert_invariants
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.errors import InvariantViolationError
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     DELETED,
     FOREIGN,

@@ -9,7 +9,7 @@ import pytest
 from rotator.core.ledger.model import ClaimKind, ServedKey
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.reasons import Reason
-from tests.unit.core.builders import NOW, WRITTEN, A, B, claim, ledger, retiring, served
+from tests.support.samples.builders import NOW, WRITTEN, A, B, claim, ledger, retiring, served
 
 
 @pytest.mark.parametrize(

@@ -21,8 +21,8 @@ from rotator.core.model.actions import (
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
+from tests.support.samples.builders import NOW, edit_of
 from tests.support.tiers import FULL
-from tests.unit.core.builders import NOW, edit_of
 from tests.unit.core.strategies import snapshots
 
 

@@ -19,7 +19,7 @@ from rotator.core.ledger import edits
 from rotator.core.ledger.model import Hold, Ledger
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
-from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, h, policy, target
+from tests.support.samples.builders import DAY, HOUR, MINUTE, NOW, h, policy, target
 from tests.unit.core.planner_model import SimulatedCrash, World, own_keys
 
 TARGET = target(policy=policy(every=10 * DAY, deadline=2 * DAY, quarantine=DAY))

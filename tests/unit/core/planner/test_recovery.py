@@ -47,7 +47,7 @@ from rotator.core.planner.key_records import (
 )
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import RetirementStage, compute_stage
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     ABSENT,
     DAY,
     DELETED,

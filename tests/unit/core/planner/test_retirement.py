@@ -44,7 +44,7 @@ from rotator.core.target import (
     RotationWindow,
     SecretRef,
 )
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     DELETED,
     FAILURE,

@@ -24,7 +24,7 @@ from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.planner.key_records import build_restored_key
 from rotator.core.planner.rollback import MAX_ROLLBACK_VERSIONS, choose_rollback_key
 from rotator.core.reasons import Reason
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     ABSENT,
     DAY,
     DELETED,

@@ -22,7 +22,7 @@ from rotator.core.planner.claims import EMERGENCY_CLAIM_TIMEOUT
 from rotator.core.planner.rotation import build_new_key_spec, compute_rotation_due
 from rotator.core.reasons import Reason
 from rotator.core.target import Blackout, KeySettings, RotationWindow
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     DELETED,
     DRAWN_NONCE,

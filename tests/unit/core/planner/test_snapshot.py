@@ -13,7 +13,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DELETED,
     FOREIGN,
     HOUR,

@@ -16,8 +16,7 @@ from rotator.core.planner.status import RetiringKeyStatus, TargetStatus, build_t
 from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
 from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage
 from rotator.core.target import DeadlineAction, RotationWindow
-from tests.support.tiers import FULL
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     FAILURE,
     FOREIGN,
@@ -40,6 +39,7 @@ from tests.unit.core.builders import (
     target,
     without_ledger,
 )
+from tests.support.tiers import FULL
 from tests.unit.core.strategies import snapshots
 
 SECOND = timedelta(seconds=1)

@@ -13,7 +13,7 @@ from rotator.core.model.actions import DisableOldKey, FenceSecret, NeedKeyListin
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     HOUR,
     IDENTITY,

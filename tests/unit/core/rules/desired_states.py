@@ -33,7 +33,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import compute_desired_state
 from rotator.core.rules.drain import KeyState
 from rotator.core.target import AccessState, KeySettings, OverLimitAction
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     DELETED,
     FAILURE,

@@ -17,7 +17,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import compute_desired_state, is_compromised
 from rotator.core.rules.drain import KeyState
 from rotator.core.target import AccessState
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     HOUR,
     NOW,

@@ -12,7 +12,7 @@ from rotator.core.model.actions import SetKeyLimit
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.limits import plan_limits
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     MINUTE,
     NOW,
     B,

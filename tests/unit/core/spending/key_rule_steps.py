@@ -14,7 +14,7 @@ from rotator.core.spending.key_rule import (
     RuleStep,
     plan_step,
 )
-from tests.unit.core.builders import DAY, HOUR, NOW, A, issued, marked
+from tests.support.samples.builders import DAY, HOUR, NOW, A, issued, marked
 
 MINUTE = timedelta(minutes=1)
 MIDNIGHT = NOW + 12 * HOUR

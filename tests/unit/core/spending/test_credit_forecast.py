@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.spending.credit import CreditReading, add_reading, compute_daily_spend
-from tests.unit.core.builders import DAY, NOW
+from tests.support.samples.builders import DAY, NOW
 
 
 def forecast(days, runs_per_day=24):

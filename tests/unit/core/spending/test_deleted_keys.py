@@ -13,7 +13,7 @@ from rotator.core.ledger.model import MAX_DELETED_KEYS, Ledger, SpendingReading
 from rotator.core.spending.limits import get_enforced_budget
 from rotator.core.spending.thresholds import compute_budget_usage
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     HOUR,
     NOW,

@@ -13,7 +13,7 @@ from rotator.core.model.actions import NeedKeyLookup, UpdateLedger
 from rotator.core.model.snapshot import KeyLookupResult
 from rotator.core.spending.exemptions import EndExemptions, plan_exemption_end
 from rotator.core.target import SecretRef
-from tests.unit.core.builders import NOW, A, B, ledger, retiring, served
+from tests.support.samples.builders import NOW, A, B, ledger, retiring, served
 from tests.unit.core.spending.builders import key, listing_snapshot
 
 EXEMPT = {"limit_kept": True, "minted_by_us": False}

@@ -16,7 +16,7 @@ from rotator.core.spending.thresholds import (
     plan_limit_warning,
 )
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import NOW, A, B, ledger, retiring, served
+from tests.support.samples.builders import NOW, A, B, ledger, retiring, served
 from tests.unit.core.spending.builders import key, listing_snapshot
 
 

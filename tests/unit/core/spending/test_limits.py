@@ -18,7 +18,7 @@ from rotator.core.planner.rotation import build_new_key_spec
 from rotator.core.reasons import Reason
 from rotator.core.spending.limits import get_enforced_budget, plan_limits
 from rotator.core.target import KeySettings, OverLimitAction
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     DAY,
     FAILURE,
     HELD,

@@ -20,7 +20,7 @@ from rotator.core.spending.thresholds import (
     plan_limit_warning,
 )
 from rotator.core.target import KeySettings, OverLimitAction
-from tests.unit.core.builders import A, B, issued, ledger
+from tests.support.samples.builders import A, B, issued, ledger
 from tests.unit.core.spending.builders import key, limit_changes, listing_snapshot
 
 LIFETIME = KeySettings(limit=10.0, over_limit=OverLimitAction.DISABLE)

@@ -16,7 +16,7 @@ from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import TargetState
 from rotator.core.spending.thresholds import plan_limit_warning
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import (
+from tests.support.samples.builders import (
     HELD,
     NOW,
     A,

@@ -12,7 +12,7 @@ from rotator.core.ledger.model import SpendingReading
 from rotator.core.reasons import Reason
 from rotator.core.spending.accounting import advance_usage, compute_last_period
 from rotator.core.spending.usage import UsageSnapshot
-from tests.unit.core.builders import NOW, A, B, issued, ledger, retiring, served
+from tests.support.samples.builders import NOW, A, B, issued, ledger, retiring, served
 
 
 @pytest.mark.parametrize("spent", [10.0, 10.00006, 10.00004, 0.000051])

@@ -6,8 +6,8 @@ from dataclasses import replace
 from datetime import timedelta
 
 from rotator.core.target import AccessState, DeadlineAction
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 
 SEARCH = "secret/search"
 HOUR = timedelta(hours=1)

@@ -17,8 +17,7 @@ from rotator.core.target import KeySettings
 from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.errors import RejectedError, TransientError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
-from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.attachment_harness import (
+from tests.support.engine.attachment_harness import (
     ALL,
     GUARDRAIL,
     HOUR,
@@ -37,8 +36,9 @@ from tests.unit.engine.attachment_harness import (
     served_hash,
     set_attachments,
 )
-from tests.unit.engine.harness import PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.harness import PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
+from tests.support.fakes.faults import Kind, nth
 
 LOOSE = "a99d4cbb-52e5-4b66-9f57-0b1f2f1d6f01"
 

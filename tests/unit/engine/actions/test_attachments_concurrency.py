@@ -22,11 +22,11 @@ from rotator.sandbox.openrouter import ALLOWLIST_FIELDS, OpenRouterAccount
 from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
 from tests.support.clock import ShiftedClock
+from tests.support.engine.harness import CLAIM_TIMEOUT, INSTALLATION, PATH, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
-from tests.unit.engine.harness import CLAIM_TIMEOUT, INSTALLATION, PATH, target
-from tests.unit.engine.invariants import FIELD
 
 PROCESSES, ROTATIONS = 10, 2
 

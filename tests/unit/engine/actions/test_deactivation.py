@@ -14,12 +14,12 @@ from rotator.core.target import AccessState, OnDisabledAction
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import reconcile
+from tests.support.engine.access import ROTATED, set_access, working_keys
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.support.engine.invariants import BrokenInvariantError
+from tests.support.engine.watcher import Watcher
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers
-from tests.unit.engine.access import ROTATED, set_access, working_keys
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
-from tests.unit.engine.invariants import BrokenInvariantError
-from tests.unit.engine.watcher import Watcher
 
 LEDGER = f"{FakeLedgers.prefix}targets/app"
 

@@ -11,9 +11,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import TransientError
-from tests.support.fakes.applications import PUSH, RESTART, hash_key
-from tests.support.fakes.faults import Kind
-from tests.unit.engine.delivery_harness import (
+from tests.support.engine.delivery_harness import (
     FILES,
     DeliveryHarness,
     deploy_imported_key,
@@ -21,8 +19,10 @@ from tests.unit.engine.delivery_harness import (
     roll_back,
     rotate,
 )
-from tests.unit.engine.faults import HOUR, intercept_calls, later, ledger_removed
-from tests.unit.engine.harness import operation
+from tests.support.engine.faults import HOUR, intercept_calls, later, ledger_removed
+from tests.support.engine.harness import operation
+from tests.support.fakes.applications import PUSH, RESTART, hash_key
+from tests.support.fakes.faults import Kind
 
 
 def started(**settings) -> DeliveryHarness:

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 from rotator.core.model.request import OperatorRequest
 from rotator.core.target import DeadlineAction
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 
 HOUR = timedelta(hours=1)
 

@@ -15,8 +15,7 @@ from rotator.core.reasons import Reason
 from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.errors import RejectedError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
-from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.attachment_harness import (
+from tests.support.engine.attachment_harness import (
     ALL,
     BUDGET,
     GUARDRAIL,
@@ -41,7 +40,8 @@ from tests.unit.engine.attachment_harness import (
     served_hash,
     set_attachments,
 )
-from tests.unit.engine.harness import PATH, EngineHarness
+from tests.support.engine.harness import PATH, EngineHarness
+from tests.support.fakes.faults import Kind, nth
 
 
 def stored(harness: EngineHarness) -> dict:

@@ -19,7 +19,7 @@ from rotator.engine.observation.observe import observe
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import TransientError
 from rotator.services.status.report import StatusRow
-from tests.unit.engine.harness import POLICY, EngineHarness, operation
+from tests.support.engine.harness import POLICY, EngineHarness, operation
 
 TWO_ROTATIONS = timedelta(hours=26)
 """Long enough for two rotations and the deletion of the first old key."""

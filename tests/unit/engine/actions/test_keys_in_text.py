@@ -12,8 +12,8 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.engine.operations.rollback import roll_back_key
-from tests.unit.engine.harness import PATH, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD, extract_key, text_around_key
+from tests.support.engine.harness import PATH, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD, extract_key, text_around_key
 
 TEXTS: dict[str, Any] = {
     "a line break": "{}\n",

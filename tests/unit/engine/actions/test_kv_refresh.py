@@ -10,8 +10,8 @@ import pytest
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT, Installation
 from rotator.engine.installation import read_installation
 from rotator.engine.storage.catalog import refresh_stored_documents
+from tests.support.engine.harness import INSTALLATION, PATH, POLICY, EngineHarness, target
 from tests.support.fakes.vault import FakeLedgers
-from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, EngineHarness, target
 
 
 @pytest.mark.slow

@@ -21,6 +21,8 @@ from rotator.engine.operations.hold import place_hold
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
+from tests.support.engine.harness import PATH, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.unit.engine.actions.shared_key_harness import (
     HOUR,
@@ -29,8 +31,6 @@ from tests.unit.engine.actions.shared_key_harness import (
     served_value,
     set_access_and_resync,
 )
-from tests.unit.engine.harness import PATH, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD
 
 
 def harness_with_restored_key() -> tuple[EngineHarness, str]:

@@ -15,11 +15,11 @@ from rotator.core.target import KeySettings, OverLimitAction, RotationPolicy
 from rotator.engine.observation import key_watch
 from rotator.engine.observation.observe import observe, satisfy_needs
 from rotator.engine.reconcile import reconcile
+from tests.support.engine.harness import EngineHarness, target
+from tests.support.engine.spending_targets import INEXACT_FOR, PER_HOUR, TARGETS, WANTS
+from tests.support.engine.year import Daemon, Year
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
-from tests.unit.engine.harness import EngineHarness, target
-from tests.unit.engine.spending_targets import INEXACT_FOR, PER_HOUR, TARGETS, WANTS
-from tests.unit.engine.year import Daemon, Year
 
 DAYS = 365 if FULL else 34
 

@@ -17,9 +17,9 @@ from rotator.core.target import AccessState, KeySettings
 from rotator.daemon.alerts import collect_target_alerts
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.events import TargetAttention
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD
 
 MINUTE = timedelta(minutes=1)
 MONTHLY = replace(POLICY, every=timedelta(days=30))

@@ -8,8 +8,8 @@ import pytest
 
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.target import KeySettings, RotationPolicy
-from tests.unit.engine.harness import PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.harness import PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 
 DAY = timedelta(days=1)
 

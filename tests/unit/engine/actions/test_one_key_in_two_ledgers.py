@@ -11,13 +11,13 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
+from tests.support.engine.harness import EngineHarness, operation
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.actions.shared_key_harness import (
     HOUR,
     harness_with_shared_key,
     set_access_and_resync,
 )
-from tests.unit.engine.harness import EngineHarness, operation
 
 
 def harness_with_shared_disabled_key() -> tuple[EngineHarness, str]:

@@ -18,9 +18,9 @@ from rotator.errors import CheckAndSetConflictError
 from rotator.events import KeyVerify, Result
 from rotator.ports import MintedKey, WrittenVersion
 from rotator.secret import Secret, SecretFields
+from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
 
 
 def test_a_conflict_with_our_own_write_is_a_success(monkeypatch: pytest.MonkeyPatch) -> None:

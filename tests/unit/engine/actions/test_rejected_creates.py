@@ -10,8 +10,8 @@ from rotator.core.keys.model import NewKeySpec
 from rotator.core.target import Target
 from rotator.engine.reconcile import reconcile
 from rotator.errors import RejectedError
+from tests.support.engine.harness import EngineHarness, target
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import EngineHarness, target
 
 MINUTE = timedelta(minutes=1)
 NO_CREDIT = "insufficient credits"

@@ -9,9 +9,9 @@ import pytest
 from rotator.core.model.request import OperatorRequest
 from rotator.engine.fleet.restarts import RestartHistory
 from rotator.engine.operations.rotate import rotate_key
+from tests.support.engine.delivery_harness import DeliveryHarness
+from tests.support.engine.harness import operation
 from tests.support.fakes.applications import RESTART
-from tests.unit.engine.delivery_harness import DeliveryHarness
-from tests.unit.engine.harness import operation
 
 SYSTEMD_START_LIMIT_INTERVAL = timedelta(seconds=10)
 

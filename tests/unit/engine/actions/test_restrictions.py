@@ -13,8 +13,7 @@ from rotator.core.ledger.restriction_notes import get_missing_restrictions
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
-from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.attachment_harness import (
+from tests.support.engine.attachment_harness import (
     BUDGET,
     GUARDRAIL,
     HOUR,
@@ -26,8 +25,9 @@ from tests.unit.engine.attachment_harness import (
     run_emergency,
     served_hash,
 )
-from tests.unit.engine.faults import ledger_removed
-from tests.unit.engine.harness import EngineHarness, target
+from tests.support.engine.faults import ledger_removed
+from tests.support.engine.harness import EngineHarness, target
+from tests.support.fakes.faults import Kind, nth
 
 ROTATE_BY_NAME = OperatorRequest(names_target=True)
 

@@ -11,10 +11,10 @@ import pytest
 
 from rotator.core.target import KeySettings, OverLimitAction
 from rotator.engine.usage import collect_current_usage
-from tests.compatibility.stored_state import documents
-from tests.unit.engine.harness import PATH, POLICY, target
-from tests.unit.engine.invariants import FIELD
-from tests.unit.engine.year import Year
+from tests.support.engine.harness import PATH, POLICY, target
+from tests.support.engine.invariants import FIELD
+from tests.support.engine.year import Year
+from tests.support.releases.stored_state import documents
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,9 @@ from rotator.core.target import KeySettings, RotationPolicy, SafetyThreshold, Ta
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.storage.usage_reports import CURRENT_REPORT_NAME, spend_document_name
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
-from tests.unit.engine.harness import EngineHarness
 
 CUSTOMERS = {f"c{number}": {"plan": "pro"} for number in range(10)}
 

@@ -34,8 +34,8 @@ from rotator.services.add.model import AddPlan, TargetOrigin, TargetPlan
 from rotator.services.remove import workflow
 from rotator.services.remove.keys import decide_keys
 from rotator.services.remove.plan import TargetRemoval
+from tests.support.engine.harness import FIELD, POLICY, operation, target
 from tests.unit.engine.customers.payment_shop import DAY, PRICES, Customer, PaymentShop
-from tests.unit.engine.harness import FIELD, POLICY, operation, target
 
 LIMIT = PRICES["free"]
 SLOW_POLICY = replace(POLICY, every=20 * DAY, grace=2 * DAY)

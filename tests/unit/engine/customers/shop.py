@@ -13,13 +13,13 @@ from rotator.core.customers.settings import LimitIncrease
 from rotator.core.target import KeySettings, LimitReset, RotationPolicy
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry, CustomerValidationError
+from tests.support.engine.harness import POLICY
+from tests.support.engine.year import Year
 from tests.support.fakes.audit import FakeAudit
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.sandbox import SandboxIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.customers.builders import group
-from tests.unit.engine.harness import POLICY
-from tests.unit.engine.year import Year
 
 PER_HOUR = 0.5
 CUSTOMERS = [f"c{number}" for number in range(12)]

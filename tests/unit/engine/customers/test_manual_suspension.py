@@ -14,13 +14,13 @@ from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.operations.customers import resume_customer
 from rotator.engine.operations.suspend import suspend_customer
+from tests.support.engine.access import ROTATED, set_access, working_keys
+from tests.support.engine.harness import POLICY, EngineHarness, operation
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import sample
-from tests.unit.engine.access import ROTATED, set_access, working_keys
 from tests.unit.engine.customers.builders import group
-from tests.unit.engine.harness import POLICY, EngineHarness, operation
-from tests.unit.engine.invariants import FIELD
 
 
 def suspended_by(harness: EngineHarness) -> str:

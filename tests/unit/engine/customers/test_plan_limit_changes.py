@@ -13,7 +13,7 @@ from rotator.core.target import LimitReset
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry
 from tests.support.fakes.issuer import FakeIssuer
-from tests.unit.core.builders import DAY
+from tests.support.samples.builders import DAY
 from tests.unit.engine.customers.builders import (
     CUSTOMERS,
     SHOP,

@@ -11,7 +11,7 @@ from rotator.core.customers.settings import LimitIncrease
 from rotator.core.target import AccessState
 from rotator.engine.customers.registry import CustomerRegistry, CustomerValidationError
 from tests.support.fakes.clock import FakeClock
-from tests.unit.core.builders import DAY
+from tests.support.samples.builders import DAY
 from tests.unit.engine.customers.builders import (
     CUSTOMERS,
     SHOP,

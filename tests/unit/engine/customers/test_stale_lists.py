@@ -14,10 +14,10 @@ from rotator.core.target import AccessState, SafetyThreshold
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.customers.store import roster_document_name
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, next_write
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.customers.builders import by_name, group
-from tests.unit.engine.harness import EngineHarness
 
 SHOP = replace(group("shop"), max_ended=SafetyThreshold(count=10_000))
 LIST = "secret/shop"

@@ -12,6 +12,7 @@ import pytest
 from rotator.core.customers.scheduled_settings import append_schedule_step
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import SafetyThreshold, Target
+from tests.support.engine.spending_targets import INEXACT_FOR
 from tests.support.tiers import FULL
 from tests.unit.engine.customers.payment_shop import (
     CUSTOMERS,
@@ -23,7 +24,6 @@ from tests.unit.engine.customers.payment_shop import (
     Customer,
     PaymentShop,
 )
-from tests.unit.engine.spending_targets import INEXACT_FOR
 
 DAYS = 365 if FULL else 63
 

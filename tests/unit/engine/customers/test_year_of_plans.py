@@ -9,9 +9,9 @@ import pytest
 
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import KeySettings, Target
+from tests.support.engine.spending_targets import INEXACT_FOR
 from tests.support.tiers import FULL
 from tests.unit.engine.customers.shop import PER_HOUR, Shop
-from tests.unit.engine.spending_targets import INEXACT_FOR
 
 DAYS = 365 if FULL else 20
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 from rotator.engine.observation.observe import observe
 from rotator.engine.observation.resolve_plan import resolve_plan
 from rotator.engine.reconcile import ReconcileReport
-from tests.unit.engine.harness import POLICY
+from tests.support.engine.harness import POLICY
 
 MINUTE = timedelta(minutes=1)
 

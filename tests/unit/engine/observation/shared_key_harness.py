@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.target import Target
-from tests.unit.engine.harness import PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.harness import PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 
 SEARCH = "secret/search"
 

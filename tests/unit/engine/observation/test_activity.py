@@ -14,8 +14,8 @@ from rotator.core.target import DeadlineAction, DrainEvidence, DrainPolicy, Rota
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.retire import retire_keys
 from rotator.errors import RejectedError, TransientError, UnauthorizedError
+from tests.support.engine.harness import EngineHarness, operation, target
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import EngineHarness, operation, target
 
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)

@@ -11,8 +11,8 @@ import pytest
 from rotator.core.keys.model import IssuedKey
 from rotator.core.reasons import Reason
 from rotator.events import TargetAttention
+from tests.support.engine.harness import PATH, EngineHarness
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, EngineHarness
 
 HOUR = timedelta(hours=1)
 

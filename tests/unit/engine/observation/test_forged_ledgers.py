@@ -14,9 +14,9 @@ from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from rotator.engine.context import ledger_document_name
+from tests.support.engine.harness import PATH, EngineHarness
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.vault import FakeLedgers
-from tests.unit.engine.harness import PATH, EngineHarness
-from tests.unit.engine.invariants import FIELD
 
 LIES: dict[str, Callable[[RetiringKey], RetiringKey]] = {
     "another path": lambda entry: replace(entry, secret=SecretRef("secret/elsewhere", FIELD)),

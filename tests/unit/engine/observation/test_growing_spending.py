@@ -10,8 +10,8 @@ from rotator.core.keys.model import NewKeySpec
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import DrainEvidence, DrainPolicy, KeySettings, RotationPolicy
-from tests.unit.engine.harness import PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.harness import PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 

@@ -11,8 +11,8 @@ from rotator.core.keys.installation import Installation, InstallationConfig
 from rotator.engine.context import Context
 from rotator.engine.installation import open_installation, read_installation
 from rotator.errors import RejectedError, TransientError
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import EngineHarness
 
 ID = "0123456789abcdef"
 CONFIG = InstallationConfig("prod", None, "secret/rotator", frozenset())

@@ -18,9 +18,9 @@ from rotator.engine.observation.key_watch import poll_key_listing
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
+from tests.support.engine.harness import INSTALLATION, EngineHarness, operation, target
+from tests.support.engine.watcher import Watcher
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
-from tests.unit.engine.harness import INSTALLATION, EngineHarness, operation, target
-from tests.unit.engine.watcher import Watcher
 
 
 def test_working_and_unmanaged_keys_trigger_no_reconcile() -> None:

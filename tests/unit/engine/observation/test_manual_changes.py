@@ -16,9 +16,9 @@ from rotator.engine.operations.hold import place_hold, release_hold
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
 from rotator.events import KeyEnable, TargetAttention
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD
 
 
 def _value(harness: EngineHarness, path: str = PATH) -> str:

@@ -15,10 +15,10 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.observation.copied_ledgers import CopiedLedgerStore
 from rotator.engine.operations.rotate import rotate_key
+from tests.support.engine.harness import EngineHarness, operation, target
 from tests.support.fakes.vault import FakeLedgers
-from tests.unit.core.builders import claim as a_claim
-from tests.unit.core.builders import ledger
-from tests.unit.engine.harness import EngineHarness, operation, target
+from tests.support.samples.builders import claim as a_claim
+from tests.support.samples.builders import ledger
 
 LEDGER = f"{FakeLedgers.prefix}targets/app"
 LEAKED = OperatorRequest(compromised=True)

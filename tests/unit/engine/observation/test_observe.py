@@ -36,10 +36,10 @@ from rotator.engine.observation.secret_fields import build_observed_secret
 from rotator.errors import RejectedError, ServiceError
 from rotator.ports import LedgerRecord, SecretVersion
 from rotator.secret import Secret
+from tests.support.engine.harness import PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
-from tests.unit.engine.harness import PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
 
 
 def rotated_harness() -> EngineHarness:

@@ -13,8 +13,8 @@ from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import AccessState, DeadlineAction
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.unit.engine.observation.grace_periods import DEADLINE, MINUTE, status
 
 DISABLING = replace(

@@ -14,8 +14,8 @@ from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import DeadlineAction, SecretRef
 from rotator.engine.operations.retire import retire_keys
 from rotator.events import TargetAttention
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD
 from tests.unit.engine.observation.grace_periods import DEADLINE, MINUTE, status
 
 STEP = POLICY.grace / 2

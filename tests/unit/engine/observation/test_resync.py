@@ -22,9 +22,9 @@ from rotator.engine.observation import resolve_plan
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import ResyncReport, resync
 from rotator.events import Resync
+from tests.support.engine.harness import INSTALLATION, PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import INSTALLATION, PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
 
 
 def test_unmanaged_keys_are_counted_and_those_of_another_installation_are_logged(

@@ -7,9 +7,9 @@ import pytest
 from rotator.core.keys.model import NewKeySpec
 from rotator.engine.observation.secret_watch import SecretChangeDetector
 from rotator.errors import TransientError
+from tests.support.engine.harness import PATH, EngineHarness
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import PATH, EngineHarness
-from tests.unit.engine.invariants import FIELD
 
 
 class Watcher:

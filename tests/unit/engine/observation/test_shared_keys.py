@@ -15,9 +15,9 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import ReconcileReport
 from rotator.errors import RejectedError
 from rotator.ports import SecretVersion
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.vault import FakeSecrets
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation
-from tests.unit.engine.invariants import FIELD
 from tests.unit.engine.observation.shared_key_harness import (
     SEARCH,
     _both,

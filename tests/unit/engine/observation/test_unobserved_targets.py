@@ -14,10 +14,10 @@ from rotator.engine.observation.peer_ledgers import observe_stale_peers
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.ports import SecretMetadata, SecretVersion
+from tests.support.engine.harness import PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Faults, Kind, nth
 from tests.support.fakes.vault import FakeSecrets, FakeVault
-from tests.unit.engine.harness import PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
 
 OTHER = "secret/two"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 
 from rotator.core.reasons import Reason
+from tests.support.engine.harness import CLAIM_TIMEOUT, EngineHarness
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, EngineHarness
 
 
 def test_no_key_is_created_in_the_wrong_account_and_the_orphan_is_removed_later() -> None:

@@ -6,7 +6,7 @@ from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.commands import Command
-from tests.unit.engine.harness import EngineHarness
+from tests.support.engine.harness import EngineHarness
 
 
 def test_every_method_of_0_4_1_performs_its_operation() -> None:

@@ -26,10 +26,10 @@ from rotator.engine.operations.hold import place_hold
 from rotator.errors import TransientError
 from rotator.ports import SecretMetadata
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
-from tests.integration.adapters.audit.samples import attention_event
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.support.samples.audit_events import attention_event
 from tests.unit.engine.operations.emergencies import OTHER, THIRD, WAYS
 
 CALL_SECONDS = {"openrouter": 0.4, "vault": 0.1, "audit": 0.01}

@@ -14,10 +14,10 @@ from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.engine.observation.key_owners import find_owners
 from rotator.engine.operations.rotate import rotate_key
+from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD
 from tests.unit.engine.operations.emergencies import OTHER, WAYS
 
 

@@ -23,9 +23,9 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import ReconcileReport
 from tests.support.clock import SkewedClock
+from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD
 
 HOUR = timedelta(hours=1)
 

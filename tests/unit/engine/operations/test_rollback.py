@@ -19,9 +19,9 @@ from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError
 from rotator.events import KeyEnable, KeyVerify, Phase, SecretPublish
 from rotator.ports import WrittenVersion
 from rotator.secret import SecretFields
+from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD
 
 
 def rotate_once(harness: EngineHarness) -> tuple[str, str]:

@@ -18,10 +18,10 @@ from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.engine.operations.hold import place_hold, release_hold
 from rotator.engine.operations.retire import retire_keys
 from rotator.errors import RotatorError
+from tests.support.engine.harness import PATH, EngineHarness, Process, operation
+from tests.support.engine.invariants import FIELD, BrokenInvariantError
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
-from tests.unit.engine.harness import PATH, EngineHarness, Process, operation
-from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 SEEDS = range(40 if FULL else 10)
 SPANS = tuple(

@@ -11,8 +11,8 @@ from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.observation.observe import observe
 from tests.support.clock import SkewedClock
+from tests.support.engine.harness import POLICY, EngineHarness
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import POLICY, EngineHarness
 
 
 @pytest.mark.slow

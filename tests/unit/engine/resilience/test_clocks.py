@@ -9,7 +9,7 @@ import pytest
 
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.target import RotationPolicy
-from tests.unit.engine.harness import POLICY, EngineHarness, target
+from tests.support.engine.harness import POLICY, EngineHarness, target
 
 HOUR = timedelta(hours=1)
 EVERY = replace(POLICY, every=1.5 * HOUR)

@@ -24,11 +24,18 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from rotator.errors import ServiceError, TransientError
 from rotator.ports import SecretMetadata
+from tests.support.engine.faults import new_keys_rejected
+from tests.support.engine.harness import (
+    CLAIM_TIMEOUT,
+    PATH,
+    EngineHarness,
+    Process,
+    operation,
+    target,
+)
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeSecrets
-from tests.unit.engine.faults import new_keys_rejected
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, Process, operation, target
-from tests.unit.engine.invariants import FIELD
 
 OTHER = "secret/other"
 COMPROMISED = OperatorRequest(compromised=True)

@@ -11,8 +11,8 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.ports import MintedKey
+from tests.support.engine.harness import EngineHarness, target
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import EngineHarness, target
 
 Make = Callable[[NewKeySpec], MintedKey]
 

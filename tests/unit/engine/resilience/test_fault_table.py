@@ -2,14 +2,14 @@
 
 Each cell starts without a key and runs through two rotations. It injects one fault at one call,
 checks the invariants after every call, and requires the run to converge. The rows are in
-`tests.unit.engine.faults`.
+`tests.support.engine.faults`.
 """
 
 from __future__ import annotations
 
 import pytest
 
-from tests.unit.engine.baseline import (
+from tests.support.engine.baseline import (
     BASELINE_DURATION,
     SECOND_ROTATION,
     baseline_calls,
@@ -17,8 +17,8 @@ from tests.unit.engine.baseline import (
     history,
     run_and_check,
 )
-from tests.unit.engine.faults import FAULTS, Fault
-from tests.unit.engine.harness import EngineHarness
+from tests.support.engine.faults import FAULTS, Fault
+from tests.support.engine.harness import EngineHarness
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ import pytest
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import KeyTag
-from tests.unit.engine.attachment_harness import ALL as LISTED
-from tests.unit.engine.attachment_harness import (
+from tests.support.engine.attachment_harness import ALL as LISTED
+from tests.support.engine.attachment_harness import (
     BUDGET,
     HOUR,
     MIRROR,
@@ -25,10 +25,10 @@ from tests.unit.engine.attachment_harness import (
     attachments_of,
     harness_with_all_attachments,
 )
-from tests.unit.engine.baseline import run_and_check
-from tests.unit.engine.faults import FAULTS, Fault
-from tests.unit.engine.harness import EngineHarness
-from tests.unit.engine.invariants import BrokenInvariantError
+from tests.support.engine.baseline import run_and_check
+from tests.support.engine.faults import FAULTS, Fault
+from tests.support.engine.harness import EngineHarness
+from tests.support.engine.invariants import BrokenInvariantError
 
 ALL = {*LISTED, BUDGET, MODELS, MIRROR}
 

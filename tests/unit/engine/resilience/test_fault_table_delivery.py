@@ -1,7 +1,7 @@
 """The fault table for a target with two files, a restart hook and a push hook.
 
 Each cell starts when the imported key's rotation is due, and injects one fault at one call before
-that key is deleted. The invariants are in `tests.unit.engine.delivery_invariants`.
+that key is deleted. The invariants are in `tests.support.engine.delivery_invariants`.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from functools import cache
 
 import pytest
 
-from tests.unit.engine.baseline import run_and_check
-from tests.unit.engine.delivery_harness import DELIVERY_FAULTS, DeliveryHarness, is_delivery_call
-from tests.unit.engine.faults import FAULTS, HOUR, Fault
+from tests.support.engine.baseline import run_and_check
+from tests.support.engine.delivery_harness import DELIVERY_FAULTS, DeliveryHarness, is_delivery_call
+from tests.support.engine.faults import FAULTS, HOUR, Fault
 
 DURATION = 4 * HOUR
 """Long enough for the rotation, its delivery and the old key's deletion."""

@@ -15,9 +15,9 @@ from rotator.core.spending.rule_alerts import check_rule
 from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.rate_limiter import RateLimiter, WritePriority
 from rotator.engine.storage.key_records import read_records
+from tests.support.engine.key_rule_harness import RULE, Account
 from tests.support.fakes.faults import Kind, nth
 from tests.support.tiers import FULL
-from tests.unit.engine.key_rule_harness import RULE, Account
 
 
 def count_calls() -> int:

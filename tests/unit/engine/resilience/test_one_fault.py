@@ -17,8 +17,8 @@ from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.retire import _freshness_window_seconds
 from rotator.engine.observation.observe import observe
 from rotator.errors import TransientError
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, target
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, target
 
 HALF_A_DAY = timedelta(hours=13)
 

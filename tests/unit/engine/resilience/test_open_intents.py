@@ -10,8 +10,8 @@ from rotator.core.model.request import OperatorRequest
 from rotator.engine.resync import close_interrupted_intents
 from rotator.errors import TransientError
 from rotator.events import KeyDisable, Phase, Result, StepSettled
+from tests.support.engine.harness import CLAIM_TIMEOUT, EngineHarness
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import CLAIM_TIMEOUT, EngineHarness
 
 SOON = timedelta(seconds=1)
 

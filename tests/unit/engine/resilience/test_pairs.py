@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.engine.pairs import (
+from tests.unit.engine.resilience.pairs import (
     KINDS,
     Injection,
     check_injections,

@@ -15,9 +15,9 @@ from rotator.errors import CheckAndSetConflictError
 from rotator.ports import WrittenVersion
 from rotator.secret import SecretFields
 from tests.support.clock import SkewedClock
+from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
 
 LEDGER = "state/targets/app"
 

@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.target import RotationWindow
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, target
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, target
 
 HOUR = timedelta(hours=1)
 DAYS = frozenset(range(7))

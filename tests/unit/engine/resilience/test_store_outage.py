@@ -11,8 +11,8 @@ from rotator.core.reasons import Reason
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.engine.observation.observe import observe
 from rotator.engine.reconcile import reconcile
+from tests.support.engine.harness import PATH, EngineHarness
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, EngineHarness
 
 
 def begin_outage(harness, call_number, first_fault, seconds):

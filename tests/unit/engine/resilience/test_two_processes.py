@@ -12,9 +12,9 @@ from datetime import timedelta
 import pytest
 
 from rotator.events import LedgerChange
+from tests.support.engine.baseline import BASELINE_DURATION, SECOND_ROTATION, baseline_calls
+from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.baseline import BASELINE_DURATION, SECOND_ROTATION, baseline_calls
-from tests.unit.engine.harness import EngineHarness
 
 pytestmark = pytest.mark.slow
 

@@ -1,6 +1,6 @@
 """Run a whole installation with a clock that is ahead of the system's.
 
-``python -m tests.e2e.clock_offset SECONDS …`` is ``rotator …`` with such a clock. The clock of a
+``python -m tests.support.processes.clock_offset SECONDS …`` is ``rotator …`` with such a clock. The clock of a
 real Vault cannot be changed, so a proxy rewrites the timestamps in its responses.
 """
 
@@ -11,8 +11,8 @@ import sys
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 
-from tests.e2e.proxy import Forward, Request, Response
 from tests.support.clock import shift_system_clock
+from tests.support.network.proxy import Forward, Request, Response
 
 _TIMESTAMP = re.compile(rb'"(created|deletion)_time":"(\d[^"]+)"')
 

@@ -30,9 +30,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
 
-from tests.support.fakes.faults import Kind
-from tests.unit.engine.baseline import run_and_check
-from tests.unit.engine.faults import (
+from tests.support.engine.baseline import run_and_check
+from tests.support.engine.faults import (
     Fault,
     foreign_value_pasted,
     is_write_call,
@@ -41,7 +40,8 @@ from tests.unit.engine.faults import (
     other_field_written,
     out_of_band,
 )
-from tests.unit.engine.harness import EngineHarness
+from tests.support.engine.harness import EngineHarness
+from tests.support.fakes.faults import Kind
 
 DURATION = timedelta(hours=8)
 """Long enough for a rotation that is due, the old key's deletion and a fault's delay."""

@@ -23,12 +23,12 @@ from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import ResyncReport, close_interrupted_intents, resync
 from rotator.errors import AuditUnavailableError, ServiceError
+from tests.support.engine.invariants import FIELD, BrokenInvariantError, InvariantChecker
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import DelayedEffects, Faults, ProcessDeath
 from tests.support.fakes.issuer import FakeAccount, FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
-from tests.unit.engine.invariants import FIELD, BrokenInvariantError, InvariantChecker
 
 INSTALLATION = "00112233445566aa"
 PATH = "secret/app"

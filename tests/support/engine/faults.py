@@ -23,10 +23,10 @@ from rotator.errors import (
     RejectedError,
     TransientError,
 )
+from tests.support.engine.harness import PATH, EngineHarness, operation
+from tests.support.engine.invariants import FIELD, BrokenInvariantError
 from tests.support.fakes.faults import Kind
 from tests.support.fakes.vault import StoredVersion
-from tests.unit.engine.harness import PATH, EngineHarness, operation
-from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 LEDGER = "state/targets/app"
 REMOVALS = frozenset({"openrouter.disable", "openrouter.delete"})

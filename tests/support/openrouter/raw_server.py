@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from tests.support.loopback import Loopback, Message, Reply, head, raw, read_message
+from tests.support.network.loopback import Loopback, Message, Reply, head, raw, read_message
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from rotator.core.target import AccessState
-from tests.unit.engine.harness import POLICY, EngineHarness
+from tests.support.engine.harness import POLICY, EngineHarness
 
 ROTATED = POLICY.every + timedelta(minutes=30) if POLICY.every else timedelta()
 """The time after which there is a second key, and the first key is in its grace period."""

@@ -12,7 +12,7 @@ from types import ModuleType
 import pytest
 import uvicorn
 
-from tests.support.examples import example
+from tests.support.docs.examples import example
 
 GROUP = """
 [[group]]

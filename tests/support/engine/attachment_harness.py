@@ -12,9 +12,9 @@ from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.engine.observation.observe import observe
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, target
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, target
-from tests.unit.engine.invariants import FIELD
 
 STRICT, OTHER = "2c5b0b8e-7d3c-4f0e-9a51-6d1f5a0c7e42", "7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
 

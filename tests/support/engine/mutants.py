@@ -48,21 +48,21 @@ from rotator.engine.storage import audit
 from rotator.errors import OutcomeUnknownError, RejectedError, TransientError
 from rotator.ports import MintedKey, WrittenVersion
 from rotator.secret import Secret, SecretFields
-from tests.integration.adapters.openrouter.changing_account import Account, hash_of
-from tests.integration.adapters.openrouter.raw_server import RawServer, truncated
 from tests.support.clock import SkewedClock
+from tests.support.engine import harness as harness_module
+from tests.support.engine import key_rule_mutants
+from tests.support.engine.baseline import baseline_calls
+from tests.support.engine.delivery_harness import DeliveryHarness, deploy_imported_key, report_leak
+from tests.support.engine.faults import FAULTS, converge_with_operator, ledger_removed
+from tests.support.engine.harness import INSTALLATION, PATH, POLICY, EngineHarness, target
+from tests.support.engine.invariants import FIELD, BrokenInvariantError
 from tests.support.fakes.applications import RESTART
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
-from tests.unit.engine import harness as harness_module
-from tests.unit.engine import key_rule_mutants
-from tests.unit.engine.baseline import baseline_calls
-from tests.unit.engine.delivery_harness import DeliveryHarness, deploy_imported_key, report_leak
-from tests.unit.engine.faults import FAULTS, converge_with_operator, ledger_removed
-from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, EngineHarness, target
-from tests.unit.engine.invariants import FIELD, BrokenInvariantError
+from tests.support.openrouter.changing_account import Account, hash_of
+from tests.support.openrouter.raw_server import RawServer, truncated
 
 HOUR = timedelta(hours=1)
 

@@ -17,10 +17,8 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.resync import resync
 from rotator.errors import TransientError
-from tests.support.fakes.applications import PUSH, RESTART, FakeApplications
-from tests.support.fakes.faults import Faults
-from tests.unit.engine.delivery_invariants import DeliveryChecker, format_file
-from tests.unit.engine.faults import (
+from tests.support.engine.delivery_invariants import DeliveryChecker, format_file
+from tests.support.engine.faults import (
     HOUR,
     OUTAGE_DURATION,
     Effect,
@@ -29,8 +27,10 @@ from tests.unit.engine.faults import (
     later,
     out_of_band,
 )
-from tests.unit.engine.harness import PATH, EngineHarness, operation, target
-from tests.unit.engine.invariants import FIELD, BrokenInvariantError
+from tests.support.engine.harness import PATH, EngineHarness, operation, target
+from tests.support.engine.invariants import FIELD, BrokenInvariantError
+from tests.support.fakes.applications import PUSH, RESTART, FakeApplications
+from tests.support.fakes.faults import Faults
 
 FILES = ("/app/.env", "/app/worker.env")
 

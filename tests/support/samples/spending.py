@@ -25,7 +25,7 @@ from rotator.core.spending.key_rule import KeyRule
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.sandbox.openrouter import OpenRouterAccount
 from rotator.sandbox.sample_spending import add_sample_spending
-from tests.unit.core.builders import NOW
+from tests.support.samples.builders import NOW
 
 
 def find_anomaly(key, activity, now):

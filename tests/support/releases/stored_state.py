@@ -1,4 +1,4 @@
-"""What each release stored in Vault and in the embedded store, from `fixtures/release-VERSION/`."""
+"""What each release stored in Vault and in the embedded store, from `compatibility/fixtures/release-VERSION/`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.embedded import EmbeddedStand
+from tests.support.paths import ROOT
 from tests.support.stand import Stand
 
-FIXTURES = Path(__file__).with_name("fixtures")
+FIXTURES = ROOT / "tests/compatibility/fixtures"
 
 RELEASES_WITH_STATE = sorted(
     folder.parent.name.removeprefix("release-") for folder in FIXTURES.glob("release-*/state")

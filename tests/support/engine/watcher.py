@@ -6,7 +6,7 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.engine.observation.key_watch import observe_with_listing, poll_key_listing
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import resync
-from tests.unit.engine.harness import EngineHarness
+from tests.support.engine.harness import EngineHarness
 
 
 class Watcher:

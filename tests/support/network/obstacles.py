@@ -10,7 +10,7 @@ from base64 import b64encode
 from contextlib import ExitStack, suppress
 from urllib.parse import urlsplit
 
-from tests.support.loopback import CERTIFICATE, Loopback, head, read_message
+from tests.support.network.loopback import CERTIFICATE, Loopback, head, read_message
 
 
 def silent(host: str, port: int) -> ExitStack:

@@ -17,9 +17,9 @@ from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import resync
 from rotator.engine.usage import save_usage
 from rotator.sandbox.openrouter import OpenRouterAccount
+from tests.support.engine.harness import EngineHarness, Process
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.sandbox import SandboxIssuer
-from tests.unit.engine.harness import EngineHarness, Process
 
 _HOUR = timedelta(hours=1)
 _MINUTE = timedelta(minutes=1)

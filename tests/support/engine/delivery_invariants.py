@@ -50,10 +50,10 @@ from rotator.engine.storage.delivery_records import delivery_document_name
 from rotator.events import Event, LedgerChange
 from rotator.ports import LedgerRecord, LedgerStore, WrittenVersion
 from rotator.secret import Secret
+from tests.support.engine.invariants import MAX_READ_AGE, BrokenInvariantError, InvariantChecker
 from tests.support.fakes.applications import PUSH, RESTART, FakeApplications, FakeFiles, FakeHooks
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.vault import FakeLedgers
-from tests.unit.engine.invariants import MAX_READ_AGE, BrokenInvariantError, InvariantChecker
 
 Document = Mapping[str, Any] | None
 

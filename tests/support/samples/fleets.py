@@ -48,8 +48,8 @@ from rotator.events import (
 from rotator.web.app import WebApp
 from rotator.web.audit_recorder import AuditRecorder
 from tests.support.fakes.clock import FakeClock
-from tests.unit.core import builders
-from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, plan
+from tests.support.samples import builders
+from tests.support.samples.builders import DAY, HOUR, MINUTE, NOW, plan
 
 TEAMS = ("billing", "search", "support", "mobile", "ingest", "insights", "partner", "labs")
 PARTS = ("api", "worker", "batch", "chat", "eval", "gateway", "summaries", "agent")

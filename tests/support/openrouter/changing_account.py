@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import httpx
 
-from tests.integration.adapters.openrouter.conftest import key_json, mock_response
+from tests.support.openrouter.responses import key_json, mock_response
 
 
 def hash_of(number: int) -> str:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from rotator.core.target import KeySettings, LimitReset
-from tests.unit.engine.harness import POLICY, target
+from tests.support.engine.harness import POLICY, target
 
 LIMITS: dict[LimitReset | None, float] = {
     "daily": 20.0,

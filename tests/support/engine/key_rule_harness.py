@@ -12,9 +12,9 @@ from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.storage.key_records import may_enable_later
 from rotator.errors import TransientError
+from tests.support.engine.harness import PATH, EngineHarness, Process
+from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import ProcessDeath
-from tests.unit.engine.harness import PATH, EngineHarness, Process
-from tests.unit.engine.invariants import FIELD
 
 RULE = KeyRule(50.0, "daily", disables=True)
 

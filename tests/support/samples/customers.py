@@ -9,7 +9,7 @@ from rotator.core.customers.group import Group
 from rotator.core.customers.roster import Roster, SyncResult
 from rotator.core.customers.sync import sync_roster
 from rotator.core.target import KeySettings, RotationPolicy, SafetyThreshold, Target
-from tests.unit.core.builders import HOUR, NOW
+from tests.support.samples.builders import HOUR, NOW
 
 FAST = RotationPolicy(every=timedelta(days=1))
 GROUP = Group(

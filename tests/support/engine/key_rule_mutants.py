@@ -10,9 +10,9 @@ import pytest
 from rotator.core.keys.model import get_limit_period_end
 from rotator.core.spending.key_rule import NO_RECORD, KeyState, explain_disabled, plan_step
 from rotator.engine.key_rule import enforcer
+from tests.support.engine.invariants import BrokenInvariantError
+from tests.support.engine.key_rule_harness import Account
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.invariants import BrokenInvariantError
-from tests.unit.engine.key_rule_harness import Account
 
 # Scenarios.
 

@@ -20,9 +20,9 @@ from urllib.parse import urlsplit
 from rotator.adapters.audit.verify import read_lines, verify_audit_trail
 from rotator.core.keys.marker import KeyMarker, parse_marker
 from rotator.sandbox.consumers import ConsumerTarget
-from tests.e2e.proxy import IDLE_SECONDS, digest
 from tests.support.command_line import run_cli
 from tests.support.forkserver import ForkedCommand, can_fork
+from tests.support.network.proxy import IDLE_SECONDS, digest
 
 T = TypeVar("T")
 

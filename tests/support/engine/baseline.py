@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from datetime import timedelta
 from functools import cache
 
-from tests.unit.engine.faults import converge_with_operator
-from tests.unit.engine.harness import EngineHarness
+from tests.support.engine.faults import converge_with_operator
+from tests.support.engine.harness import EngineHarness
 
 BASELINE_DURATION = timedelta(hours=19)
 """Long enough for a first key, one rotation, the old key's deletion and a fault's delay."""

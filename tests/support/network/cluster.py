@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
-from tests.e2e.proxy import Forward, Request, Response
+from tests.support.network.proxy import Forward, Request, Response
 
 
 def rejection(status: int, *messages: str) -> Response:
