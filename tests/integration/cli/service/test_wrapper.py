@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import subprocess
-from pathlib import Path
 
-WRAPPER = Path(__file__).parents[3] / "deploy/systemd/rotator-admin"
+from tests.support.paths import ROOT
+
+WRAPPER = ROOT / "deploy/systemd/rotator-admin"
 
 
 def test_the_unit_s_description_has_no_argument(tmp_path) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from rotator.config import load
 from rotator.secret import API_KEY_PATTERN
+from tests.support.clock import skip_sleeps
 from tests.support.command_line import run_cli
 from tests.support.stand import FIELD
 
@@ -97,6 +98,6 @@ def user(embedded, monkeypatch):
 
 
 @pytest.fixture
-def stand(embedded):
-    """Lets `instant_sleep` use the embedded stand's clock."""
-    return embedded
+def instant_sleep(embedded, monkeypatch):
+    """Like the shared fixture of this name, with the embedded stand's clock."""
+    skip_sleeps(embedded.times, monkeypatch.setattr)

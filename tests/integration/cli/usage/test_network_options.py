@@ -12,7 +12,7 @@ import pytest
 
 from rotator.cli.config_lookup import find_default_config
 from rotator.config import load
-from tests.integration.embedded import newcomer
+from tests.integration.cli.init import embedded_newcomer as newcomer
 from tests.support.network.loopback import CERTIFICATE
 from tests.support.network.obstacles import Proxy, Tls
 
