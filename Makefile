@@ -41,6 +41,7 @@ lint: venv  ## check style, formatting, types, the direction of imports, workflo
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
+	$(BIN)/lint-imports --no-logo --config tests/.importlinter
 	$(BIN)/zizmor --offline --quiet .github
 	$(BIN)/python -m docs.tables --check
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet --site-dir build/site
