@@ -134,11 +134,20 @@ longer.
 """
 
 
+def errors_caused_by(mutant, seeds):
+    """Yield each seed's error with the mutant, after showing that the seed passes without it."""
+    for seed in seeds:
+        assert run_scenario(generate_scenario(seed))[1] is None, f"seed {seed} fails unmutated"
+        with pytest.MonkeyPatch.context() as patch:
+            mutant.apply(patch)
+            _, error = run_scenario(generate_scenario(seed))
+        yield error
+
+
 @pytest.mark.parametrize("name", FIRST_SEEDS)
 def test_some_seed_catches_each_mutant(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
-    MUTANTS[name].apply(monkeypatch)
-    errors = (run_scenario(generate_scenario(seed))[1] for seed in (FIRST_SEEDS[name], *range(200)))
+    errors = errors_caused_by(MUTANTS[name], (FIRST_SEEDS[name], *range(200)))
     assert any(isinstance(error, BrokenInvariantError) for error in errors)
 
 
@@ -191,12 +200,9 @@ RULE_MUTANTS = {
 
 
 @pytest.mark.parametrize("name", RULE_MUTANTS)
-def test_each_invariant_of_the_rule_can_fail(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_invariant_of_the_rule_can_fail(name: str) -> None:
     mutant = MUTANTS[name]
-    mutant.apply(monkeypatch)
-    errors = (
-        run_scenario(generate_scenario(seed))[1] for seed in (RULE_MUTANTS[name], *RULE_SEEDS)
-    )
+    errors = errors_caused_by(mutant, (RULE_MUTANTS[name], *RULE_SEEDS))
     assert any(mutant.expected_violation in str(error) for error in errors)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import html
 import re
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
@@ -14,9 +15,10 @@ from rotator.core.model.account_problems import ProblemKind
 from rotator.daemon import notifications
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 from tests.support.daemon.harness import count_problems, running, wait_until_resynced, web_views
 from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
-from tests.support.stand import eventually
+from tests.support.stand import Stand, eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
 
@@ -29,12 +31,16 @@ def sent(stand, receiver, monkeypatch):
     """Configure one target and monitoring, run once, and collect the notifications."""
     messages = []
     monkeypatch.setattr(Notifier, "send", lambda _, __, text, **___: messages.append(text))
+    set_up_monitoring(stand, receiver)
+    return messages
+
+
+def set_up_monitoring(stand, receiver):
     stand.environment["DESTINATION"] = receiver.url  # `check` connects to the destination
     stand.write(policy='every = "365d"', more=NOTIFY)
     monitor_unmanaged_keys(stand)
     stand.put(stand.make_key("adopted"))
     assert stand.call("run", "--once").exit_code == 0
-    return messages
 
 
 def configure(stand, text):
@@ -176,14 +182,20 @@ def test_each_kind_of_problem_is_shown_in_its_views(stand, sent, kind, process):
     assert shown == views.keys() & expected.split(), str(views)
 
 
-def test_the_daemon_notifies_about_a_key_that_the_rule_has_disabled(stand, sent):
-    """The control of the next test, which would also pass if no daemon sent the alert."""
-    test_each_kind_of_problem_is_shown_in_its_views(
-        stand, sent, ProblemKind.KEY_DISABLED, view_daemon
-    )
-
-
-def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(stand, sent, monkeypatch):
+def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(
+    stand, sent, receiver, monkeypatch, tmp_path_factory
+):
+    # The unmutated daemon has its own installation, so that the mutant cannot take the alert for
+    # one that has already been sent.
+    with (
+        Sandbox(now=stand.times, seed=7) as sandbox,
+        closing(Stand(tmp_path_factory.mktemp("control"), sandbox, stand.times)) as control,
+    ):
+        set_up_monitoring(control, receiver)
+        test_each_kind_of_problem_is_shown_in_its_views(
+            control, sent, ProblemKind.KEY_DISABLED, view_daemon
+        )
+    sent.clear()
     collect = notifications.collect_alerts
 
     def collect_without_the_rule(*arguments):
