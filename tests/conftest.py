@@ -75,9 +75,8 @@ def pytest_itemcollected(item):
     if "released" in item.fixturenames:
         item.add_marker(pytest.mark.slow)
     is_fast = not (item.get_closest_marker("slow") or item.get_closest_marker("full"))
-    is_costly = {"stand", "embedded"} & set(item.fixturenames) or item.get_closest_marker("table")
     # `make test` runs the first case of a costly table, and `make test-slow` the others.
-    if is_fast and is_costly:
+    if is_fast and item.get_closest_marker("table"):
         tables = item.parent.stash.setdefault(_TABLES_WITH_A_FAST_CASE, set())
         if item.originalname in tables:
             item.add_marker(pytest.mark.slow)

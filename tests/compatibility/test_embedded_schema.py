@@ -55,6 +55,7 @@ def test_schema_1_is_opened_and_its_interrupted_write_is_completed(tmp_path):
         assert file.read_text() == "KEY=third"
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("release", STORES)
 def test_the_store_of_each_release_opens_whole_and_can_be_rotated(embedded, release):
     install_embedded_store(embedded, FIXTURES / release / "embedded")
@@ -74,6 +75,7 @@ def test_the_store_of_each_release_opens_whole_and_can_be_rotated(embedded, rele
     assert embedded.works(embedded.value("created"))
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("release", BACKUPS)
 def test_the_backup_of_each_release_is_restored_and_its_targets_get_working_keys(embedded, release):
     recorded = FIXTURES / release / "embedded"

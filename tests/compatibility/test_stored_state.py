@@ -126,6 +126,7 @@ def test_documents_from_0_2_0_on_are_unchanged_by_a_round_trip(file: str) -> Non
     )
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("name", AUDIT_TRAILS)
 def test_an_audit_trail_can_be_continued_and_verified(stand: Stand, name: str) -> None:
     shutil.copy(FIXTURES / name, stand.audit)
@@ -142,6 +143,7 @@ def test_the_example_configuration_of_each_release_still_loads(release: str) -> 
     assert len(load(fixtures_of(release) / "config.example.toml").targets) == 1
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("release", RELEASES_WITH_STATE)
 def test_this_version_continues_with_the_state_of_each_release(stand: Stand, release: str) -> None:
     targets = restore(stand, release, "new")

@@ -209,6 +209,7 @@ def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(
         )
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("kind", [ProblemKind.CREDITS_LOW, ProblemKind.UNUSUAL_SPENDING])
 def test_a_warning_is_a_note_that_changes_no_exit_code_and_stores_nothing(stand, sent, kind):
     cause, pattern, _ = ROWS[kind]
@@ -224,6 +225,7 @@ def test_a_warning_is_a_note_that_changes_no_exit_code_and_stores_nothing(stand,
     assert stand.state() == stored
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("owner", ["target", "unmanaged"])
 def test_a_key_that_stalls_below_its_limit_is_named_but_not_counted_as_stopped(stand, sent, owner):
     if owner == "target":

@@ -30,6 +30,7 @@ def test_the_daemon_is_live_before_vault_responds_and_ready_afterwards(stand: St
     assert ended(process)[0] == 0
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("source", ["vault", "file"])
 def test_the_daemon_is_not_ready_before_it_has_read_the_management_key(
     stand: Stand, source: str

@@ -39,6 +39,7 @@ def test_metrics_and_page_follow_hold_and_release_without_a_resync(stand):
         assert ledger_changes.is_snapshot_outdated(snapshot, later)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("damaged", [{"targets": []}, {"targets": {"a": "2026-01-01"}}, {"x": 1}])
 def test_a_damaged_index_is_replaced(stand, damaged):
     stand.call("run", "--once")

@@ -16,6 +16,7 @@ def test_the_documented_filter_lists_the_new_keys(stand):
     assert output == f"billing-api\t{stand.served()}\n"
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("log_format", ["auto", "console"])
 def test_logs_for_people_lack_the_fields(stand, log_format):
     stand.write(more=f'[log]\nformat = "{log_format}"\n')

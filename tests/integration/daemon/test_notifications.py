@@ -540,6 +540,7 @@ def test_a_hook_can_send_a_notification_about_a_new_key(
     assert "secret/apps/accounting" in message["message"]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("failing_step", ["open", "first event", "rotation"])
 def test_a_single_run_notifies_of_an_unwritable_audit_trail(
     stand: Stand, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, failing_step: str
@@ -570,6 +571,7 @@ def test_a_single_run_notifies_of_an_unwritable_audit_trail(
     assert "cannot write the audit trail: the disk is full" in notification["message"]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("valid", "invalid", "cause"),
     [("STAND_MANAGEMENT_KEY", "UNSET", "UNSET"), ('"30d"', '"30x"', "every")],

@@ -159,6 +159,7 @@ def test_an_internal_error_during_reload_is_reported_as_a_failed_reload(
     assert "RuntimeError" in caplog.text
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("change", "named"),
     [

@@ -59,6 +59,7 @@ def list_keys_after(daemon, **delay):
     return read_page(daemon)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("http", "is_shown"),
     [

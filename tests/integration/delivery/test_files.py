@@ -174,6 +174,7 @@ def test_a_hook_that_always_fails_does_not_stop_rotations_from_a_daily_schedule(
     assert app.stand.value() != second
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("command", [["rotate", NAME], ["rollback", NAME], ["deliver", NAME]])
 @pytest.mark.parametrize("has_files", [True, False])
 def test_a_failed_delivery_changes_only_the_exit_code_of_a_target_with_files(
@@ -276,6 +277,7 @@ def test_uninstall_keeps_a_key_in_a_file_that_was_configured_since_the_last_run(
     assert app.stand.works(app.first)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("undo", ["rollback", "write back"])
 def test_undoing_a_half_delivered_rotation_delivers_the_old_key_again(app, undo):
     app.configure(app.hook("push", "cat > pushed", push=True), app.hook("restart"))

@@ -28,6 +28,7 @@ def count_restarts(app, runs, **interval):
     return len(app.take_log())
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("files", [None, []], ids=["files", "no files"])
 def test_a_command_that_keeps_failing_is_retried_daily_and_needs_attention(app, files):
     fail_restart(app, files=files)
@@ -101,6 +102,7 @@ def test_another_application_s_spending_does_not_end_an_outage(app):
     assert count_restarts(app, 1, hours=1) == 1
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("is_in_console", [True, False])
 def test_an_outage_starts_with_the_revocation_and_not_with_the_rotation(app, is_in_console):
     fail_restart(app)

@@ -84,6 +84,7 @@ def test_the_policy_can_disable_the_key_at_the_deadline_anyway(app, old_key):
     assert not app.stand.works(old_key)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("has_hook", [True, False])
 def test_with_files_and_a_hook_use_is_late_an_hour_after_the_delivery(app, has_hook):
     app.configure(*([app.hook("restart")] if has_hook else []))

@@ -25,6 +25,7 @@ def test_scheduled_rotations_wait_for_a_missing_file_and_then_resume(app):
     assert app.key() == app.stand.value()
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("pushes", "has_file", "waits"),
     [

@@ -64,6 +64,7 @@ def test_a_daemon_that_cannot_open_its_audit_file_says_so_once_for_many_restarts
     assert "cannot write" not in call(served, "status")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("fails", ["open", "open and audit file", "write"])
 def test_a_single_run_notifies_of_a_full_disk(served, inbox, monkeypatch, fails):
     def fail(*_):
@@ -177,6 +178,7 @@ def mount_each_file_alone(descriptor):
     return "file" if stat.S_ISREG(os.fstat(descriptor).st_mode) else "directory"
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("function", "replacement", "cause"),
     [  # The real causes need a second user, or the permission to mount.

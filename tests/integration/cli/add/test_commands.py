@@ -33,6 +33,7 @@ def test_an_accepted_test_runs_the_command_once_in_a_hooks_environment(user, add
     assert user.env.with_name("restarts").read_text() == "billing published unset\n"
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(("response", "options"), [("\n", ()), ("", ()), ("y\n", ("--yes",))])
 def test_nothing_is_restarted_without_consent(user, add, response, options):
     output = add(RECORD, response, ".env", *options)

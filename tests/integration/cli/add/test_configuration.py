@@ -86,6 +86,7 @@ def test_the_readmes_hook_belongs_only_to_its_application(user):
     assert not load(user.config).hooks
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_add_extends_the_readmes_configuration_and_keeps_each_line(user, certificates, newline):
     write_configuration_manually(user)
@@ -103,6 +104,7 @@ def test_add_extends_the_readmes_configuration_and_keeps_each_line(user, certifi
     assert all(line in remaining for line in before)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("form", OPENROUTER_FORMS)
 def test_add_sets_a_network_setting_in_each_form_of_the_table(user, certificates, form):
     table = OPENROUTER_FORMS[form].replace("URL", f'"{user.stand.sandbox.openrouter_url}"')

@@ -42,6 +42,7 @@ def test_one_add_is_enough_for_a_rotation_from_any_directory(user, monkeypatch):
     assert log.read_text() == "restarted\n"
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(("age", "lifetime"), [(10, None), (400, None), (10, 25)])
 def test_the_preview_has_the_date_of_the_first_rotation(user, instant_sleep, age, lifetime):
     end = lifetime and (user.stand.times() + timedelta(lifetime)).strftime("%Y-%m-%dT%H:%M:%SZ")

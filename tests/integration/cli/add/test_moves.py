@@ -17,6 +17,7 @@ def directories(user):
     return [str(hook.directory.relative_to(user.home)) for hook in load(user.config).hooks]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("options", [(), ("--restart", RESTART), ("--restart", f"{RESTART}; :")])
 def test_the_new_file_and_its_hook_replace_those_that_are_gone(user, options):
     user.add(".env", "--restart", RESTART)

@@ -76,6 +76,7 @@ def test_a_replaced_lifetime_limit_is_not_refilled(user):
     assert [key["limit"] for key in created_keys(user)] == [6]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("spent", [4.0, 10.0])
 def test_rotate_says_if_the_lifetime_limit_leaves_the_new_key_nothing(user, spent):
     user.add(*PUSH, "--replaces", user.hash(user.create_key(limit=10)))

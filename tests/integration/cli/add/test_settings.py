@@ -52,6 +52,7 @@ def test_a_first_pushed_key_has_the_limit(user):
     assert "# key =" not in user.config.read_text()
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("current", "options", "expected"),
     [

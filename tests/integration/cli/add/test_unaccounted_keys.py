@@ -91,6 +91,7 @@ def test_a_key_is_found_although_the_workspaces_may_not_be_listed(user):
     assert appended[:12] in user.run("rotate", "billing", "--compromised", "--yes")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(("status", "is_denied"), [(403, True), (404, False)])
 def test_a_denied_listing_of_workspaces_is_reported_except_in_plain_status(user, status, is_denied):
     user.add(user.env)

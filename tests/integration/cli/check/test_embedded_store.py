@@ -44,6 +44,7 @@ def test_check_reports_the_database_the_files_and_the_clock(served):
     assert "OpenRouter's clock is 2" in problem["detail"]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("name", "mode", "code"),
     [(".", 0o755, 0), ("rotator.db", 0o640, 1), ("secret/apps/billing-api.env", 0o644, 0)],

@@ -51,6 +51,7 @@ def test_the_import_help_names_every_column(stand: Stand) -> None:
     assert {"member", "state", *SETTING_PARSERS} <= set(re.findall(r"\w+", output))
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("words", "expected_message"),
     [
@@ -75,6 +76,7 @@ def test_a_usage_error_says_how_to_fix_it_and_changes_nothing(
     assert stand.sandbox.vault.read("customers")["data"] == {"acme": {}}
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("words", "expected_message"),
     [
@@ -386,6 +388,7 @@ def test_check_reports_a_wrong_path_for_the_customer_list(stand: Stand) -> None:
     assert stand.call("status").exit_code == 2
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("words", "expected_message"),
     [

@@ -55,6 +55,7 @@ def test_a_new_limit_applies_immediately_only_if_it_is_above_the_spending(stand,
         assert ("keeps its own limit" in output) is (expected == 500)
 
 
+@pytest.mark.table
 @pytest.mark.usefixtures("key")
 def test_check_announces_the_end_in_a_large_group_too(stand, monkeypatch):
     monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", 0)

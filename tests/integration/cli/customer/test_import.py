@@ -209,6 +209,7 @@ def test_the_flags_that_an_error_suggests_import_the_file_as_intended(stand: Sta
     }
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("flags", "expected_message"),
     [

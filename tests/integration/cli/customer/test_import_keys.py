@@ -98,6 +98,7 @@ def test_every_key_that_cannot_be_taken_over_is_refused_by_line_before_any_chang
     assert shop.state() == before
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -128,6 +129,7 @@ def test_a_suspended_customers_key_need_not_work(shop):
     assert [key["disabled"] for key in shop.issued().values()] == [True, False, False]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("path", ["keys/beta", "rotator/targets/customers/beta", "customers"])
 def test_an_import_that_failed_at_any_write_can_be_repeated(shop, path):
     patch(shop)
@@ -222,6 +224,7 @@ def test_check_does_not_advise_a_top_up_of_prepaid_credit_that_expires(shop):
     assert "`rotator customer set customers/acme --limit USD`" in run(shop, "check", "acme")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("group_key", "own_period", "cell", "shown", "expected"),
     [

@@ -94,6 +94,7 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
     assert limits(stand) == {"acme": 50}
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("words", "expected_message"),
     [
@@ -282,6 +283,7 @@ def test_credit_can_begin_on_a_day(stand: Stand) -> None:
     assert in_the_list(stand).items() >= paid.items()
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("has", "typed", "then"),
     [

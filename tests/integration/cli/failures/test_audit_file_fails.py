@@ -99,6 +99,7 @@ def test_an_audit_file_owned_by_root_is_reported_and_does_not_block_an_emergency
     assert stand.call("rotate", "billing-api").exit_code == 0
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("create", "cause"),
     [

@@ -69,6 +69,7 @@ def nonempty_lines(stderr: str) -> list[str]:
     return [line for line in stderr.splitlines() if line]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("words", ["status", "plan", "run --once", "rotate billing-api"])
 @pytest.mark.parametrize(
     ("arrange", "cause"), VAULT_OUTAGES, ids=[arrange.__name__ for arrange, _ in VAULT_OUTAGES]

@@ -195,6 +195,7 @@ def test_plan_looks_up_only_the_keys_that_are_due(stand: Stand) -> None:
 KEY = "sk-or-v1-0123456789abcdef0123456789abcdef"
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("why", "said"),
     [
@@ -227,6 +228,7 @@ def test_environment_variables_cannot_change_the_audited_operator(stand: Stand) 
     assert hold["by"].partition("@")[0] not in {"somebody-else", ""}
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("change", ["cut", "changed", "not packed"])
 def test_a_corrupt_compressed_audit_file_is_reported(stand: Stand, change: str) -> None:
     stand.call("run", "--once")

@@ -352,6 +352,7 @@ def test_an_unusual_space_in_a_path_is_accepted_and_an_invisible_character_is_na
     assert load(user.config).targets[0].imported_from == (str(file),)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("has_argument", [True, False])
 def test_the_keys_in_a_store_without_a_database_are_taken_back(user, has_argument):
     user.init(".env")

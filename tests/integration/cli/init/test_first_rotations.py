@@ -10,6 +10,7 @@ from tests.integration.cli.init.newcomer import Newcomer
 pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("command", ["init", "add"])
 @pytest.mark.parametrize(("age", "latest"), [(200, 7), (2, 29)])
 def test_the_announced_day_is_the_planned_one(stand, command, age, latest):

@@ -56,6 +56,7 @@ def test_a_preview_does_not_warn_about_a_key_that_has_been_idle_since_a_burst(st
     assert "usually spends" not in limit(stand, "--default", "50/week")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("typed", "expected"),
     [

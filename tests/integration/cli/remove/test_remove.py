@@ -180,6 +180,7 @@ def test_the_policy_that_add_wrote_goes_with_its_last_target(user):
     assert user.config.read_text() == before
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     "other_user",
     [GROUP, '[[target]]\nname = "b"\nsecret = "secret/b"\nfield = "KEY"\npolicy = "billing"\n'],

@@ -81,6 +81,7 @@ def test_the_failure_of_an_application_that_stays_is_still_reported(user):
     user.run("status", code=1)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("second", ["billing/worker.env", "etc/worker.env"])
 def test_a_hook_stays_until_the_last_file_that_needs_it_is_removed(user, second):
     user.add(share_key(user), "--restart", "echo blog")

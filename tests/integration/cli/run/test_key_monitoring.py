@@ -88,6 +88,7 @@ def test_a_summary_shows_the_unmanaged_keys_that_spend_most(stand: Stand, sent) 
     assert re.findall(r"has spent \$(\d+)", sent[0]) == ["41", "40", "39", "38", "37"]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("reset", ["monthly", "never"])
 def test_the_alert_about_an_exempt_key_says_what_a_rotation_does(stand: Stand, sent, reset) -> None:
     stand.write(policy='every = "365d"', more=NOTIFY)
@@ -143,6 +144,7 @@ def serve_old_key(stand: Stand) -> str:
     return value
 
 
+@pytest.mark.table
 @pytest.mark.usefixtures("sent")
 @pytest.mark.parametrize("commands", [["adopt"], ["rotate", "rollback"]], ids=" ".join)
 def test_an_operator_postpones_the_rotation_of_a_key_beyond_max_age(stand: Stand, commands) -> None:
@@ -227,6 +229,7 @@ def test_the_keys_that_remove_has_kept_are_reported_as_unmanaged(stand: Stand, s
     assert sent[0].count("Unmanaged key") == 2
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("owner", ["target", "unmanaged"])
 @pytest.mark.parametrize("notify_at", [[], [75], [50, 100]], ids=str)
 def test_only_the_chosen_thresholds_notify_even_if_spending_jumps_past_them(
@@ -281,6 +284,7 @@ def test_spending_that_no_listing_shows_is_forecast_across_a_purchase(
     assert stand.sandbox.faults.hits(requests) == 0
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("process", ["run", "daemon", "no activity", "no record", "damaged record"])
 def test_the_credits_are_forecast_on_the_first_day(stand: Stand, sent, process) -> None:
     stand.write((), more=NOTIFY)

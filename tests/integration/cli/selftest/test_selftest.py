@@ -183,6 +183,7 @@ def test_by_default_a_last_used_at_that_does_not_move_is_skipped(stand: Stand, s
     assert_last_used_at_skipped(stand, "last_used_at was not set in 60 s of use")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [
@@ -244,6 +245,7 @@ def test_the_free_router_as_an_option_gets_the_long_wait(stand: Stand) -> None:
     assert "last_used_at" in checks_with(selftest(stand, "--free-model", "openrouter/free"), "pass")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(("configured", "gap"), [(6000, 1.0), (20, 3.0)])
 def test_writes_are_paced(stand: Stand, monkeypatch, configured: int, gap: float) -> None:
     stand.path.write_text(stand.path.read_text().replace("= 6000", f"= {configured}"))
@@ -332,6 +334,7 @@ def reject(stand: Stand, method: str, path: str, status: int, count: int | None 
     stand.sandbox.faults.add(fault)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("status", [400, 200], ids=["rejected", "malformed"])
 @pytest.mark.organization
 def test_a_read_that_rotator_cannot_use_fails_its_check(stand: Stand, status: int) -> None:
@@ -342,6 +345,7 @@ def test_a_read_that_rotator_cannot_use_fails_its_check(stand: Stand, status: in
     assert (checks_with(report, "fail"), report["complete"]) == (set(READ_CHECKS), True)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("in_use", [False, True])
 def test_unreadable_policies_and_rejected_tags_fail_only_if_keys_have_them(
     stand: Stand, monkeypatch, in_use: bool
@@ -549,6 +553,7 @@ def test_selftest_describes_its_actions_and_asks_for_confirmation(
     assert bool(stand.sandbox.calls.last()) is (code == 0)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     "words",
     [
@@ -625,6 +630,7 @@ def documented_commands() -> list[str]:
     return list(dict.fromkeys(lines))
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("line", documented_commands())
 def test_each_documented_command_passes(stand: Stand, monkeypatch, line: str) -> None:
     monkeypatch.chdir(stand.folder)

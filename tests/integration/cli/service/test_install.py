@@ -29,6 +29,7 @@ def call(stand, *arguments: str, code: int = 0, **environment: str) -> str:
     return result.output
 
 
+@pytest.mark.table
 @every_scheduler
 def test_a_schedule_is_shown_installed_updated_and_removed(embedded, machine, scheduler) -> None:
     machine.use(scheduler)
@@ -150,6 +151,7 @@ def test_problems_that_do_not_stop_a_run_are_warnings(embedded, machine) -> None
     assert b"run --once" in machine.crontab
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("log_format", "line"),
     [

@@ -233,6 +233,7 @@ def test_a_request_that_the_activity_cannot_answer_is_a_usage_error(stand):
         assert message in result.stderr
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     "name", ["notebook", "Ann's key #2 (50%?)", "team/ann", "CI / nightly.", "../x", "日本"]
 )

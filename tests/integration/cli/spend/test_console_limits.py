@@ -61,6 +61,7 @@ def test_over_limit_disable_does_not_disable_a_key_for_its_console_limit(stand):
     assert (state(stand), stand.issued()[key]["disabled"]) == ("over_limit", False)
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("change", ["raise", "remove", "rotate"])
 def test_a_second_exhaustion_in_one_period_is_warned_about_again(stand, change):
     key = adopt_key(stand, limit=10, limit_reset="monthly")
@@ -127,6 +128,7 @@ def test_byok_spending_past_a_limit_is_warned_about_once_and_stays_visible(stand
     assert stand.document("status")["targets"][0]["state"] == "over_limit"
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("limit", [{"limit": None}, {"limit": 5, "include_byok_in_limit": True}])
 def test_byok_spending_needs_no_warning_without_a_limit_that_excludes_it(stand, limit):
     stand.sandbox.account.spend(adopt_key(stand, **limit), 0, byok=15)

@@ -25,6 +25,7 @@ def add_acme(stand, groups=GROUP):
     return customers.key_of(stand, "acme")["hash"]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("key", "expected"),
     [("{}", 3), ("{ limit = 20 }", 3), ("{ limit = 20, include_byok_in_limit = true }", 4)],

@@ -179,6 +179,7 @@ def test_a_rotation_that_is_early_for_spreading_is_not_explained_by_the_age_of_t
     assert "replaces keys at this age" in explanation(slot + timedelta(seconds=5))[1]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("rewrites", [0, 3, 9])
 def test_every_target_of_a_recreated_secret_needs_attention(stand, rewrites):
     """Only the first target sees the secret without versions; the others see what it wrote."""

@@ -246,6 +246,7 @@ def test_the_documented_move_to_a_real_vault_keeps_everything(embedded, real_vau
     admin.adapter.close()
 
 
+@pytest.mark.table
 @pytest.mark.parametrize(
     ("owner", "number"), [(VaultSecretStore, 2), (VaultLedgerStore, 1), (VaultLedgerStore, 2)]
 )
@@ -302,6 +303,7 @@ def test_an_edit_before_the_move_is_noticed_in_vault(embedded):
     assert [key["hash"] for key in ledger["retiring"]] == [previous]
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("command", ["move", "move-to-vault"])
 def test_an_old_file_can_be_watched_as_the_move_advises(embedded, command):
     run(embedded, "rotate", "billing-api")

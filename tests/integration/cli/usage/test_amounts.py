@@ -17,6 +17,7 @@ ACCEPTED = {
 REJECTED = ("5/year", "5/", "inf", "none/month", "none --reset daily", "5/day --reset weekly")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("command", ["add", "keys", "customer"])
 def test_each_command_accepts_and_rejects_the_same_spellings(stand, command):
     if command == "add":

@@ -66,6 +66,7 @@ def test_init_saves_the_options_and_keeps_the_password_private(user, office, mon
     user.run("rotate", "billing")
 
 
+@pytest.mark.table
 @pytest.mark.parametrize("setting", [None, "", 'proxy = { env = "UNSET" }  # mine\n'])
 def test_add_saves_the_options_in_a_new_or_an_existing_configuration(user, office, setting):
     if setting is not None:

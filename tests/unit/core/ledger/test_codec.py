@@ -399,7 +399,6 @@ def test_a_ledger_of_schema_1_without_its_claim_field_is_rejected() -> None:
         decode_ledger(document)
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("why", Reason)
 def test_the_removal_mode_of_a_schema_1_key_is_derived_from_its_reason(why: Reason) -> None:
     stored_ledger = ledger(retiring=(retiring(B, why=why),), deleted=(quarantined(C, why=why),))

@@ -95,7 +95,6 @@ def calls_of_a_suspension() -> int:
     return len(harness.faults.calls) - before
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
 @pytest.mark.parametrize(
     "number", sample(range(1, 1 + calls_of_a_suspension()), one_in=3, seed="suspension")

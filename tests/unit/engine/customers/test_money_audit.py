@@ -27,7 +27,6 @@ def test_each_dollar_is_in_one_row_if_keys_are_adopted_or_deleted_around_a_month
     assert any("W" not in period for period in shop.closed_rows), "a month has ended"
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 200) if FULL else (2, 1))
 def test_a_lifetime_limit_holds_while_it_is_raised_and_lowered_across_rotations(seed):
     shop = ChangingLimitShop(seed)

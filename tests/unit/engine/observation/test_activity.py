@@ -78,7 +78,6 @@ class FreeApplication:
         return all(later - earlier >= DAY for earlier, later in pairwise(self.reads))
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("evidence", list(DrainEvidence))
 @pytest.mark.parametrize("grace", [HOUR, DAY, 4 * DAY])
 def test_a_key_in_daily_use_stays_enabled_until_the_application_has_switched(grace, evidence):

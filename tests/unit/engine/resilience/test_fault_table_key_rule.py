@@ -26,7 +26,6 @@ def count_calls() -> int:
     return len(account.first.faults.calls)
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("second_daemon", [False, True])
 @pytest.mark.parametrize("revocation", [False, True])
 def test_the_rule_survives_each_fault_at_each_call(sample, second_daemon, revocation) -> None:

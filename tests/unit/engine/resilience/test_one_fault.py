@@ -46,7 +46,6 @@ NEW, OLD = True, False
 CLAIMED, FREE = ClaimKind.ROTATE, None
 
 
-@pytest.mark.table
 @pytest.mark.parametrize(
     ("call", "number", "kind", "failure", "claim", "serves"),
     [

@@ -46,7 +46,6 @@ def prepare(change):
     return harness
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("seconds", [0, 8])
 @pytest.mark.parametrize("first_fault", [Kind.UNSETTLED, Kind.NO_EFFECT_LOST])
 @pytest.mark.parametrize("change", ["first key", "rotation"])
