@@ -112,6 +112,8 @@ class Year:
 
     def fault(self, service: str, name: str, is_write: bool) -> Kind | None:
         """Crash the process at random before or after a call, most often at OpenRouter writes."""
+        if not self.crash_rate:  # A draw would make the scenario depend on the number of calls.
+            return None
         rare = service != "openrouter" or not is_write
         if self.rng.random() >= (self.crash_rate if rare else 10 * self.crash_rate):
             return None
