@@ -225,7 +225,6 @@ def test_a_warning_is_a_note_that_changes_no_exit_code_and_stores_nothing(stand,
     assert stand.state() == stored
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("owner", ["target", "unmanaged"])
 def test_a_key_that_stalls_below_its_limit_is_named_but_not_counted_as_stopped(stand, sent, owner):
     if owner == "target":

@@ -49,7 +49,6 @@ def test_a_key_is_stopped_without_state_and_the_advice_gives_a_new_one(request, 
     assert works(stand, stand.value())
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("cause", ["writable", "broken link", "shadowed", "--key-file"])
 def test_an_ignored_configuration_is_named(stand: Stand, paste, tmp_path, monkeypatch, cause):
     system, user = tmp_path / "etc.toml", tmp_path / "xdg" / "rotator" / "config.toml"

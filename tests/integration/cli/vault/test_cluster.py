@@ -33,7 +33,6 @@ def test_a_leaked_key_is_replaced_although_the_first_node_is_sealed(
     assert not works(stand, leaked)
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("options", [(), ("--compromised",)], ids=["ordinary", "emergency"])
 def test_a_rotation_completes_on_a_lagging_standby(
     stand: Stand, proxy: Proxy, options: tuple[str, ...]

@@ -38,7 +38,6 @@ def _value(harness: EngineHarness) -> Any:
     return (harness.vault.current(PATH) or {})[FIELD]
 
 
-@pytest.mark.table
 @pytest.mark.parametrize("form", TEXTS.values(), ids=TEXTS)
 def test_a_key_embedded_in_text_is_adopted_and_only_the_key_is_replaced(
     form: Any,
