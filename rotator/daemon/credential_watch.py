@@ -11,9 +11,7 @@ from rotator.daemon.credentials import look_up_credentials
 from rotator.daemon.jobs import Job, JobSet
 from rotator.daemon.monitor_results import record_observation
 from rotator.daemon.monitors import AccountObservation
-from rotator.errors import (
-    ServiceError,
-)
+from rotator.errors import ServiceError
 from rotator.wiring import Runtime
 
 _log = logging.getLogger("rotator.daemon.loop")  # the released name, for log filters

@@ -12,10 +12,7 @@ from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import TargetSetDiff
 from rotator.daemon.jobs import Job, JobSet
-from rotator.errors import (
-    AuditUnavailableError,
-    ServiceError,
-)
+from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.wiring import Runtime, build_planner_settings
 
 _log = logging.getLogger("rotator.daemon.loop")  # the released name, for log filters

@@ -10,10 +10,7 @@ from rotator.daemon.jobs import Job, JobSet
 from rotator.engine.context import Context
 from rotator.engine.spend_monitor import poll_credit
 from rotator.engine.storage.liveness import mark_daemon_stopped, write_liveness
-from rotator.errors import (
-    OperatorActionRequiredError,
-    ServiceError,
-)
+from rotator.errors import OperatorActionRequiredError, ServiceError
 from rotator.wiring import Runtime
 
 _log = logging.getLogger("rotator.daemon.loop")  # the released name, for log filters

@@ -13,11 +13,7 @@ from rotator.daemon.controller.watchdog import track_port_calls
 from rotator.daemon.credential_watch import CredentialWatcher
 from rotator.daemon.customer_sync import CustomerSync
 from rotator.engine.resync import close_interrupted_intents
-from rotator.errors import (
-    AuditUnavailableError,
-    OperatorActionRequiredError,
-    ServiceError,
-)
+from rotator.errors import AuditUnavailableError, OperatorActionRequiredError, ServiceError
 from rotator.ports import AuditSink
 from rotator.wiring import Runtime, build_planner_settings
 from rotator.wiring.removed_limits import drop_removed_limit

@@ -20,18 +20,10 @@ from rotator.cli.commands.keys.listing import (
     report_period,
 )
 from rotator.cli.commands.keys.state import disable, enable
-from rotator.cli.common.compliance_output import (
-    UNLISTED_KEYS_NOTE,
-)
-from rotator.cli.common.key_rule_output import (
-    print_key_problems,
-)
+from rotator.cli.common.compliance_output import UNLISTED_KEYS_NOTE
+from rotator.cli.common.key_rule_output import print_key_problems
 from rotator.cli.common.network_options import network_options
-from rotator.cli.common.options import (
-    csv_option,
-    json_option,
-    parse_duration_option,
-)
+from rotator.cli.common.options import csv_option, json_option, parse_duration_option
 from rotator.cli.common.session import pass_session, terminal_caller
 from rotator.cli.common.standalone import (
     base_url_option,
@@ -40,21 +32,12 @@ from rotator.cli.common.standalone import (
     read_standalone_access,
     should_use_configuration,
 )
-from rotator.cli.output import (
-    echo,
-    print_csv,
-    print_json,
-    print_terminal_hint,
-)
+from rotator.cli.output import echo, print_csv, print_json, print_terminal_hint
 from rotator.cli.unknown_commands import AdvisingGroup
-from rotator.core.keys.model import (
-    label_key,
-)
+from rotator.core.keys.model import label_key
 from rotator.core.scheduling.durations import parse_duration
 from rotator.services.account.compliance import MAX_PERIOD, check_compliance
-from rotator.services.account.keys import (
-    list_keys,
-)
+from rotator.services.account.keys import list_keys
 from rotator.services.common.standalone import NetworkOptions
 
 

@@ -19,19 +19,11 @@ from rotator.cli.common.amounts import (
     print_undo,
     reset_option,
 )
-from rotator.cli.common.key_rule_output import (
-    print_rule_preview,
-    print_steps,
-)
-from rotator.cli.common.options import (
-    format_command,
-)
+from rotator.cli.common.key_rule_output import print_rule_preview, print_steps
+from rotator.cli.common.options import format_command
 from rotator.cli.common.preview import require_confirmation
 from rotator.cli.common.session import InterruptFlag, is_confirmed, pass_session, terminal_caller
-from rotator.cli.output import (
-    echo,
-    warn,
-)
+from rotator.cli.output import echo, warn
 from rotator.config import Config
 from rotator.core.formatting import (
     format_exact_money,
@@ -41,22 +33,13 @@ from rotator.core.formatting import (
     pluralize,
     short_hash,
 )
-from rotator.core.keys.model import (
-    MAX_LIMIT_USD,
-    IssuedKey,
-    KeyLimit,
-    get_limit_period_end,
-)
+from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limit_period_end
 from rotator.core.spending.cutoff import describe_key_cutoff
 from rotator.core.spending.key_rule import KeyRule
 from rotator.core.spending.limits import count_against_limit
 from rotator.errors import RotatorError
 from rotator.services.account.key_rule import RulePreview, RuleRequest, change_rule
-from rotator.services.account.keys import (
-    KeyLimitRequest,
-    KeyListEntry,
-    change_key_limit,
-)
+from rotator.services.account.keys import KeyLimitRequest, KeyListEntry, change_key_limit
 from rotator.services.common.clock import current_time
 
 

@@ -11,12 +11,7 @@ from rotator.cli.common.compliance_output import (
     print_compliance,
     print_compliance_csv,
 )
-from rotator.cli.output import (
-    echo,
-    is_terminal,
-    print_json,
-    print_table,
-)
+from rotator.cli.output import echo, is_terminal, print_json, print_table
 from rotator.core.formatting import (
     format_age,
     format_limit,
@@ -26,15 +21,11 @@ from rotator.core.formatting import (
     pluralize,
     short_hash,
 )
-from rotator.core.keys.model import (
-    IssuedKey,
-)
+from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.owner import describe_owner
 from rotator.core.scheduling.durations import format_duration
 from rotator.services.account.compliance import ComplianceCheck
-from rotator.services.account.keys import (
-    KeyListEntry,
-)
+from rotator.services.account.keys import KeyListEntry
 
 _DEFAULT_IDLE_THRESHOLD = timedelta(days=90)
 _MAX_ROWS_ON_TERMINAL = 40

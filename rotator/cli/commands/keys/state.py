@@ -8,24 +8,12 @@ import click
 
 from rotator.cli.app import CliSession
 from rotator.cli.commands.keys.listing import format_key
-from rotator.cli.common.options import (
-    format_command,
-)
+from rotator.cli.common.options import format_command
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
-from rotator.cli.output import (
-    echo,
-    warn,
-)
-from rotator.core.formatting import (
-    format_time_ago,
-    short_hash,
-)
+from rotator.cli.output import echo, warn
+from rotator.core.formatting import format_time_ago, short_hash
 from rotator.core.spending.key_rule import is_at_limit
-from rotator.services.account.keys import (
-    KeyListEntry,
-    KeyStateRequest,
-    change_key_state,
-)
+from rotator.services.account.keys import KeyListEntry, KeyStateRequest, change_key_state
 from rotator.services.common.operation_runner import format_propagation_warning
 
 
