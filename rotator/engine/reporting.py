@@ -17,6 +17,7 @@ from rotator.core.planner.waits import (
     explain_due_time,
     list_drain_waits,
     list_postponed_steps,
+    list_timed_stages,
 )
 from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import check_key_served_twice
@@ -159,11 +160,18 @@ def log_waits(context: Context, snapshot: Snapshot, plan: Plan, before: Ledger |
 
 
 def log_pending_waits(snapshot: Snapshot) -> None:
-    """Log an application's next rotation and its draining keys, even if they were logged before."""
-    if snapshot.served is not None and not snapshot.target.is_customer:
-        _log_next_rotation(snapshot)
-        for wait in list_drain_waits(snapshot, snapshot.ledger):
-            _log_wait(snapshot.target.name, wait)
+    """Log an application's next rotation and its old keys' waits, even if they were logged before."""
+    name = snapshot.target.name
+    if snapshot.served is None or snapshot.target.is_customer:
+        return
+    _log_next_rotation(snapshot)
+    for wait in list_drain_waits(snapshot, snapshot.ledger):
+        _log_wait(name, wait)
+    for key, stage, ends_at in list_timed_stages(snapshot):
+        until = format_whole_seconds(ends_at)
+        extra = {"json_fields": {"key_hash": key, "until": until}}
+        message = "target %s: old key %s waits until %s (`%s`)"
+        log.info(message, name, short_hash(key), until, stage, extra=extra)
 
 
 def _log_wait(name: str, wait: Wait) -> None:

@@ -76,6 +76,16 @@ def list_new_grace_periods(
             yield entry.hash, progress.until
 
 
+def list_timed_stages(snapshot: Snapshot) -> Iterator[tuple[str, RetirementStage, datetime]]:
+    """Yield each key that is in its grace period or its quarantine, with that stage and its end."""
+    for entry in snapshot.ledger.retiring:
+        progress = compute_desired_state(snapshot, entry)
+        if not isinstance(progress, RetirementProgress) or progress.until is None:
+            continue
+        if progress.stage in (RetirementStage.GRACE, RetirementStage.QUARANTINE):
+            yield entry.hash, progress.stage, progress.until
+
+
 def list_drain_waits(snapshot: Snapshot, ledger: Ledger) -> Iterator[Wait]:
     """Yield the wait of each key that a recorded drain check has not shown to be unused.
 

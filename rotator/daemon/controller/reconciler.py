@@ -255,11 +255,17 @@ class Reconciler:
         return report
 
     def _log_schedule(self, report: ReconcileReport) -> None:
-        """Log an idle target's waits after the start, and after a reload of its policy."""
-        if report.snapshot is None or report.executed_actions:
+        """Log a target's waits after the start, and after a reload of its policy."""
+        # The reconcile has logged the waits of a new key, a new target and a new cron expression.
+        if report.snapshot is None or report.ledger is None or report.published_key is not None:
             return
         previous = self._state.registry.report(report.target.name)
-        if previous is None or previous.target.policy != report.target.policy:
+        if previous is None:
+            is_unlogged = report.ledger.first_seen < self._state.started_at
+        else:
+            is_changed = previous.target.policy != report.target.policy
+            is_unlogged = is_changed and not report.executed_actions
+        if is_unlogged:
             log_pending_waits(report.snapshot)
 
     def _internal_error_report(self, target: Target, error: Exception) -> ReconcileReport:

@@ -3,6 +3,8 @@
 import logging
 from datetime import datetime, timedelta
 
+import pytest
+
 from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.stand import eventually
 
@@ -23,15 +25,27 @@ def test_the_due_time_is_logged_at_the_start_and_after_a_change_of_the_policy(st
     assert logged_days() == [30, 10]
 
 
-def test_a_pending_drain_is_explained_at_the_start(stand, advance_clock, caplog):
-    stand.write(policy='grace = "1m"')
+@pytest.mark.parametrize(
+    ("policy", "downtime", "text"),
+    [
+        ('grace = "1d"', 0, "`grace`"),
+        ('grace = "1m"', 0, "`drain.quiet_for`"),
+        ('grace = "1m"\ndrain.quiet_for = "1s"', 0, "`quarantine`"),
+        ('grace = "1h"', 3, "is due for rotation"),
+    ],
+)
+def test_a_pending_wait_is_explained_at_the_start(
+    stand, advance_clock, caplog, policy, downtime, text
+):
+    stand.write(policy=policy)
     for command in ("run --once", "rotate billing-api", "run --once"):
         advance_clock(timedelta(minutes=2))
         assert stand.call(*command.split()).exit_code == 0
+    advance_clock(timedelta(hours=downtime))
     logging.basicConfig(handlers=[caplog.handler], level="INFO", force=True)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
-    assert caplog.text.count("`drain.quiet_for`") == 1
+    assert caplog.text.count(text) == 1
 
 
 def test_a_rotation_does_not_wait_for_the_next_heartbeat(stand):
