@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
-from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.state import DaemonState, require_context
 from rotator.daemon.credentials import look_up_credentials
 from rotator.daemon.jobs import Job, JobSet
 from rotator.daemon.monitor_results import record_observation
@@ -49,7 +49,7 @@ class CredentialWatcher:
     def poll_expiry(self) -> None:
         """Look up when the management key and the store's login expire (resync job)."""
         state = self._state
-        context = state.require_context()
+        context = require_context(state)
         try:
             state.key_expires_at = context.issuer.whoami_management().expires_at
         except ServiceError as error:

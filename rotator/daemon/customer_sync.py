@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from rotator.adapters.logs import tag_reason
 from rotator.daemon.controller.reconciler import Reconciler
-from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.state import DaemonState, require_context
 from rotator.daemon.controller.target_registry import TargetSetDiff
 from rotator.daemon.jobs import Job, JobSet
 from rotator.errors import AuditUnavailableError, ServiceError
@@ -45,7 +45,7 @@ class CustomerSync:
         A list that cannot be read becomes a warning, and the heartbeat retries it.
         """
         try:
-            self._runtime.customers.sync(self._state.require_context())
+            self._runtime.customers.sync(require_context(self._state))
         except ServiceError as error:  # the heartbeat retries; other targets must not wait
             self.apply_target_set(error)
         else:

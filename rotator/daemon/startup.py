@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from rotator.core.reasons import Reason
-from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.state import DaemonState, require_context
 from rotator.daemon.controller.vault_health import VaultOutageDetector
 from rotator.daemon.controller.watchdog import track_port_calls
 from rotator.daemon.credential_watch import CredentialWatcher
@@ -57,10 +57,10 @@ class Startup:
         state = self._state
         steps: dict[str, Callable[[], object]] = {
             f"reach {state.store_title}": self._connect,
-            "write the audit trail": lambda: self._runtime.audit_start(state.require_context()),
+            "write the audit trail": lambda: self._runtime.audit_start(require_context(state)),
             "read the customer lists": self._customers.load,
             "close interrupted audit intents": lambda: close_interrupted_intents(
-                state.require_context(), state.registry.targets()
+                require_context(state), state.registry.targets()
             ),
         }
         return all(self._retry_step(description, step) for description, step in steps.items())
@@ -143,7 +143,7 @@ class Startup:
             ),
             settings=build_planner_settings(self._state.config, len(self._state.config.targets)),
             refresh_target=lambda target: self._runtime.customers.refresh_target(
-                self._state.require_context(), drop_removed_limit(self._state.config, target)
+                require_context(self._state), drop_removed_limit(self._state.config, target)
             ),
         )
         self._credentials.try_management_key()

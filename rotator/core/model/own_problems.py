@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class OwnProblemKind(Enum):
-    """A problem that `DaemonState.find_own_problems` derives. The value is its title."""
+    """A problem that `find_own_problems` derives. The value is its title."""
 
     STORE_UNAVAILABLE = "the store is unavailable"
     AUDIT_UNWRITABLE = "the audit trail cannot be written"

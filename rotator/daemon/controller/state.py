@@ -148,11 +148,6 @@ class DaemonState:
         """What messages call the store: "Vault" or "the embedded store"."""
         return self.config.backend.kind.title
 
-    def require_context(self) -> Context:
-        """Return the engine's context, for code that runs only after the daemon has connected."""
-        assert self.context is not None
-        return self.context
-
     def may_act(self) -> bool:
         """Return whether the daemon is connected, has no Vault outage, and is not stopping."""
         return self.context is not None and self.outage is None and not self.stop.is_set()
@@ -200,25 +195,6 @@ class DaemonState:
             self.config, self.clock.now(), management_key_error=error, credit=self.credit
         )
         return AccountReport.combine((self.monitor_reports | run_monitors(seen)).values())
-
-    def find_own_problems(self, audit_error: str | None) -> dict[OwnProblemKind, str]:
-        """Return the cause of each of rotator's own problems. This calls no service.
-
-        Args:
-            audit_error: the caller's latest knowledge of why the audit trail fails, or None.
-        """
-        store_error = None
-        if (outage := self.current_outage()) is not None:
-            store_error = outage.cause
-        elif self.store_attempt is not None:
-            # A store that responds has no outage, but may be full, or deny rotator its state.
-            store_error = self.store_attempt.error
-        causes = {
-            OwnProblemKind.STORE_UNAVAILABLE: store_error,
-            OwnProblemKind.AUDIT_UNWRITABLE: audit_error,
-            OwnProblemKind.CONFIG_NOT_IN_FORCE: self.reload_error,
-        }
-        return {kind: cause for kind, cause in causes.items() if cause is not None}
 
     def paused_until(self) -> datetime | None:
         """Return until when writes are paused after an HTTP 429 from OpenRouter, or None."""
@@ -283,5 +259,31 @@ class DaemonState:
         if self.resync_error is not None:
             parts.append("the last resync failed")
         audit_error = self.audit_attempt.error if self.audit_attempt is not None else None
-        parts += (kind.value for kind in self.find_own_problems(audit_error))
+        parts += (kind.value for kind in find_own_problems(self, audit_error))
         return "; ".join(parts)
+
+
+def require_context(state: DaemonState) -> Context:
+    """Return the engine's context, for code that runs only after the daemon has connected."""
+    assert state.context is not None
+    return state.context
+
+
+def find_own_problems(state: DaemonState, audit_error: str | None) -> dict[OwnProblemKind, str]:
+    """Return the cause of each of rotator's own problems. This calls no service.
+
+    Args:
+        audit_error: the caller's latest knowledge of why the audit trail fails, or None.
+    """
+    store_error = None
+    if (outage := state.current_outage()) is not None:
+        store_error = outage.cause
+    elif state.store_attempt is not None:
+        # A store that responds has no outage, but may be full, or deny rotator its state.
+        store_error = state.store_attempt.error
+    causes = {
+        OwnProblemKind.STORE_UNAVAILABLE: store_error,
+        OwnProblemKind.AUDIT_UNWRITABLE: audit_error,
+        OwnProblemKind.CONFIG_NOT_IN_FORCE: state.reload_error,
+    }
+    return {kind: cause for kind, cause in causes.items() if cause is not None}
