@@ -12,13 +12,16 @@ from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState, require_context
 from rotator.daemon.controller.target_registry import TargetSetDiff
 from rotator.daemon.jobs import Job, JobSet
-from rotator.errors import AuditUnavailableError, ServiceError
+from rotator.errors import AuditUnavailableError, OutcomeUnknownError, ServiceError, TransientError
 from rotator.wiring import Runtime, build_planner_settings
 
 _log = logging.getLogger("rotator.daemon.loop")  # the released name, for log filters
 
 _MIN_NEW_TARGETS_FOR_ESTIMATE = 20
 """Number of new targets from which the log estimates how long their first keys will take."""
+
+_PASSING_ERROR_SECONDS = 60.0
+"""Longer than a Vault election, in which a request can fail although the probe after it succeeds."""
 
 
 class CustomerSync:
@@ -30,6 +33,7 @@ class CustomerSync:
         self._state = state
         self._runtime = runtime
         self._reconciler = reconciler
+        self._first_seen: dict[str, float] = {}  # by the id of a warning
         # Makes reading the customers and applying them one step. Reentrant, because `sync` calls
         # `apply_target_set`.
         self._lock = threading.RLock()
@@ -129,10 +133,26 @@ class CustomerSync:
 
     def _publish_warnings(self, read_error: ServiceError | None) -> None:
         """Put the warnings about customer lists into the daemon's state, and log the new ones."""
+        state = self._state
+        now = state.clock.monotonic()
         unreadable = self._runtime.customers.unreadable_warnings()
         warnings = {**self._runtime.customers.warnings(), **unreadable}
+        first_seen = {}
+        published = {}
         for warning, warning_id in warnings.items():
-            if warning_id not in self._state.roster_warnings.values():
-                cause = read_error if warning in unreadable else None
+            cause = read_error if warning in unreadable else None
+            if warning_id not in self._first_seen:
                 _log.warning("%s", warning, extra=tag_reason(cause))
-        self._state.roster_warnings = warnings
+            first_seen[warning_id] = since = self._first_seen.get(warning_id, now)
+            is_open = warning_id in state.roster_warnings.values()
+            if warning not in unreadable or is_open or _is_lasting(cause, now - since):
+                published[warning] = warning_id
+        self._first_seen = first_seen
+        state.roster_warnings = published
+
+
+def _is_lasting(error: ServiceError | None, failing_seconds: float) -> bool:
+    """Return whether a sync has just failed in a way that an operator should be notified of."""
+    if isinstance(error, TransientError | OutcomeUnknownError):
+        return failing_seconds >= _PASSING_ERROR_SECONDS
+    return error is not None

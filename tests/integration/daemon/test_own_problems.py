@@ -138,6 +138,21 @@ def test_an_unreadable_customer_list_is_reported_once_unless_the_store_is_down(s
         assert count_problems(web_views(daemon)[1])["STORE_UNAVAILABLE"] == 1
 
 
+def test_a_passing_error_of_a_customer_list_is_notified_only_if_it_lasts(stand, sent):
+    stand.write([], more=NOTIFY + GROUP)
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        for _ in range(2):  # A success in between starts the wait again.
+            stand.sandbox.faults.clear()
+            run_and_notify(daemon, Job.CUSTOMER_SYNC)
+            fail(stand, "*data/customers", status=503)
+            run_and_notify(daemon, Job.CUSTOMER_SYNC)
+            assert (sent, daemon.state.roster_warnings) == ([], {})
+            daemon.state.clock.sleep(60)
+        run_and_notify(daemon, Job.CUSTOMER_SYNC)
+    assert ["cannot be loaded" in text for text in sent] == [True]
+
+
 def test_an_older_replica_does_not_resolve_the_alert_about_an_unreadable_list(stand, sent):
     stand.write([], more=NOTIFY + GROUP)
     with running(stand) as daemon:
