@@ -119,18 +119,13 @@ Earlier releases reject a ledger in which these fields are set, so they are clea
 """
 
 
-def _is_awaiting_disable(entry: RetiringKey) -> bool:
-    """Return whether a key is to be disabled after its grace period, and is not disabled yet."""
-    return entry.removal is RemovalMode.AFTER_GRACE and entry.disabled_at is None
-
-
 def _restart_grace(entry: RetiringKey, at: datetime) -> RetiringKey:
     """Return a copy of the key with its grace period restarted at `at`, and the same deadline.
 
     The key may have been served until `at`. The start never moves back. The time since which the
     key's spending was unchanged is cleared.
     """
-    if at > entry.since and _is_awaiting_disable(entry):
+    if at > entry.since and entry.is_awaiting_disable:
         entry = replace(entry, first_since=entry.first_since or entry.since)
     return replace(entry, since=max(entry.since, at), quiet_since=None)
 
@@ -566,7 +561,7 @@ class RecordSecretDrift:
         if self.secret_recreated:
             # Marked before the secret is recreated, so that no crash after the publish can lose it.
             for entry in ledger.retiring:
-                if entry.why is Reason.WITHDRAWN and _is_awaiting_disable(entry):
+                if entry.why is Reason.WITHDRAWN and entry.is_awaiting_disable:
                     ledger = ledger.with_retiring_key(replace(entry, secret_recreated=True))
         return replace(
             ledger,
@@ -937,7 +932,7 @@ class RecordDelivery:
         if self.at is not None and delivered_before is not None:
             # The two differ after a rotation whose delivery never succeeded.
             for entry in (delivered_before, ledger.find_last_retired_key()):
-                if entry is not None and _is_awaiting_disable(entry) and entry.since < self.at:
+                if entry is not None and entry.is_awaiting_disable and entry.since < self.at:
                     ledger = ledger.with_retiring_key(
                         replace(entry, since=self.at, quiet_since=None, first_since=None)
                     )

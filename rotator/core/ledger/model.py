@@ -361,6 +361,11 @@ class RetiringKey(TrackedKey):
         return self.since, self.minted_at or self.since
 
     @property
+    def is_awaiting_disable(self) -> bool:
+        """Whether the key is to be disabled after its grace period, and is not disabled yet."""
+        return self.removal is RemovalMode.AFTER_GRACE and self.disabled_at is None
+
+    @property
     def is_named_by_operator(self) -> bool:
         """Whether the key came from `rotator add --replaces`, instead of having been served."""
         return self.why is Reason.REQUESTED

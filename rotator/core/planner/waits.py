@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from rotator.core.ledger.activity_reads import ActivityTime, get_activity_time
-from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
+from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.retirement import find_retirement_blocker
 from rotator.core.reasons import SCHEDULED_REASONS, Reason
@@ -123,11 +123,7 @@ def list_postponed_steps(snapshot: Snapshot) -> Iterator[Wait]:
 
 
 def _list_waiting_keys(ledger: Ledger) -> list[RetiringKey]:
-    return [
-        entry
-        for entry in ledger.retiring
-        if entry.removal is RemovalMode.AFTER_GRACE and entry.disabled_at is None
-    ]
+    return [entry for entry in ledger.retiring if entry.is_awaiting_disable]
 
 
 def _explain_drain(snapshot: Snapshot, entry: RetiringKey) -> str:

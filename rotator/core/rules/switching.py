@@ -12,7 +12,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from rotator.core.keys.model import IssuedKey, get_limit_period_start
-from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
+from rotator.core.ledger.model import RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.drain_activity import is_use_after
 from rotator.core.rules.removal import is_retired_by_removal
@@ -71,7 +71,7 @@ def is_awaiting_switch(snapshot: Snapshot, entry: RetiringKey, policy: Retiremen
     may not be the place that got the new key. `drain.then = "disable"` ends the former wait at the
     deadline.
     """
-    if entry.removal is not RemovalMode.AFTER_GRACE or entry.disabled_at is not None:
+    if not entry.is_awaiting_disable:
         return False
     if is_retired_by_removal(snapshot.target, entry):
         return False
