@@ -15,7 +15,6 @@ from rotator.adapters.logs.format import log_context
 from rotator.core.model.health import Attempt
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import ProcessIdentity, Snapshot
-from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
@@ -28,6 +27,7 @@ from rotator.engine.age_recorder import record_key_ages
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import poll_key_listing
+from rotator.engine.reporting import choose_failure_level
 from rotator.engine.resync import ResyncReport, close_interrupted_intents, resync
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.engine.usage import update_usage
@@ -243,7 +243,7 @@ class AccountWatcher:
         if (failure := report.listing_failure) is not None:
             if not state.stop.is_set():
                 _log.log(
-                    logging.WARNING if failure.reason == Reason.RATE_LIMITED else logging.ERROR,
+                    choose_failure_level(failure),
                     "resync incomplete, will retry once the account's keys can be listed: %s",
                     failure,
                 )

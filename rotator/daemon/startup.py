@@ -6,12 +6,12 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from rotator.core.reasons import Reason
 from rotator.daemon.controller.state import DaemonState, require_context
 from rotator.daemon.controller.vault_health import VaultOutageDetector
 from rotator.daemon.controller.watchdog import track_port_calls
 from rotator.daemon.credential_watch import CredentialWatcher
 from rotator.daemon.customer_sync import CustomerSync
+from rotator.engine.reporting import choose_failure_level
 from rotator.engine.resync import close_interrupted_intents
 from rotator.errors import AuditUnavailableError, OperatorActionRequiredError, ServiceError
 from rotator.ports import AuditSink
@@ -91,9 +91,7 @@ class Startup:
                         message = "operator action required, no key is changed until then"
                     elif isinstance(error, ServiceError) and error.service == "openrouter":
                         message = "failed to reach OpenRouter, will retry"
-                    is_throttled = error.reason == Reason.RATE_LIMITED
-                    level = logging.WARNING if is_throttled else logging.ERROR
-                    _log.log(level, "%s: %s", message, error)
+                    _log.log(choose_failure_level(error), "%s: %s", message, error)
                 stop.wait(delay)
                 delay = min(2 * delay, _MAX_STARTUP_RETRY_SECONDS)
                 continue

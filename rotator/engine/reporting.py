@@ -40,11 +40,15 @@ _ENDED = "target %s: the problem `%s` has ended"
 _NOT_RETRIED = "target %s: nothing is left to retry after `%s`"
 
 
+def choose_failure_level(error: RotatorError) -> int:
+    """Return the log level of a failure that will be retried. A 429 passes by itself."""
+    return logging.WARNING if error.reason == Reason.RATE_LIMITED else logging.ERROR
+
+
 def log_failure(context: Context, name: str, error: RotatorError) -> None:
     """Log a target's failure, and remember to log its end."""
     reason = str(error.reason)
-    level = logging.WARNING if reason == Reason.RATE_LIMITED else logging.ERROR
-    log.log(level, "target %s: %s", name, error, extra={"reason": reason})
+    log.log(choose_failure_level(error), "target %s: %s", name, error, extra={"reason": reason})
     # The end of an outage is logged once for all targets, as its beginning was.
     if not error.already_logged:
         scope = _FAILURE_SCOPE.format(name)
