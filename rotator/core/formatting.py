@@ -86,6 +86,11 @@ def format_limit(amount: float, reset: str | None) -> str:
     return format_exact_money(amount) + _PERIOD_SUFFIXES.get(reset, f" {reset}")
 
 
+def format_optional_limit(amount: float | None, reset: str | None) -> str:
+    """Format a limit like `format_limit`, or return "none" for a key without a limit."""
+    return "none" if amount is None else format_limit(amount, reset)
+
+
 def format_limit_argument(amount: str, reset: str | None) -> str:
     """Format a limit for a command, such as ``AMOUNT/month`` or ``5/never``."""
     return amount + ("/never" if reset in (None, NEVER_RESETS) else _PERIOD_SUFFIXES[str(reset)])

@@ -15,6 +15,7 @@ from rotator.core.formatting import (
     format_limit,
     format_limit_argument,
     format_money,
+    format_optional_limit,
     short_hash,
 )
 from rotator.core.model.actions import Finding
@@ -108,5 +109,5 @@ def _advise_share(snapshot: Snapshot, budget: Budget, key_hash: str) -> str:
     if can_set_served_limit(snapshot) and share.amount is not None and share.reset is None:
         amount = format_limit_argument(f"{budget.limit_amount:.15g}", None)
         return f"run `rotator add --name {snapshot.target.name} --limit {amount}`"
-    amount = "none" if share.amount is None else format_limit(share.amount, share.reset)
+    amount = format_optional_limit(share.amount, share.reset)
     return f"set the limit of the key {short_hash(key_hash)} to {amount} in OpenRouter's console"

@@ -17,6 +17,7 @@ from rotator.core.formatting import (
     format_inherited_limit,
     format_limit,
     format_names,
+    format_optional_limit,
     format_time_ago,
     format_time_until,
     pluralize,
@@ -179,7 +180,7 @@ def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
 
 def _describe_share(share: KeyShare) -> str:
     key = share.key
-    before = "none" if key.limit is None else format_limit(key.limit, key.limit_reset)
+    before = format_optional_limit(key.limit, key.limit_reset)
     after = format_limit(share.limit.amount or 0.0, share.limit.reset)
     return f"the own limit of the key {short_hash(key.hash)} from {before} to {after}"
 

@@ -27,8 +27,8 @@ from rotator.cli.output import echo, warn
 from rotator.config import Config
 from rotator.core.formatting import (
     format_exact_money,
-    format_limit,
     format_money,
+    format_optional_limit,
     format_until_reset,
     pluralize,
     short_hash,
@@ -175,7 +175,7 @@ def _change_limit(
     before = change_key_limit(config, request, terminal_caller(), confirm, format_command)
     limit = request.resolve_limit(before)
     if (limit.amount, limit.reset) == (before.limit, before.limit_reset):
-        current = "none" if limit.amount is None else format_limit(limit.amount, limit.reset)
+        current = format_optional_limit(limit.amount, limit.reset)
         echo(f"{format_key(before)}: the limit is already {current}")
     else:
         echo(f"{format_key(before)}: changed the limit {_format_limit_change(before, limit)}")
@@ -237,8 +237,8 @@ def _list_rule_options(rule: KeyRule) -> list[str]:
 
 def _format_limit_change(key: IssuedKey, limit: KeyLimit) -> str:
     """Return text such as ``from none to $50/month``."""
-    old = "none" if key.limit is None else format_limit(key.limit, key.limit_reset)
-    new = "none" if limit.amount is None else format_limit(limit.amount, limit.reset)
+    old = format_optional_limit(key.limit, key.limit_reset)
+    new = format_optional_limit(limit.amount, limit.reset)
     return f"from {old} to {new}"
 
 

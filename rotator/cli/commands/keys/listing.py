@@ -14,8 +14,8 @@ from rotator.cli.common.compliance_output import (
 from rotator.cli.output import echo, is_terminal, print_json, print_table
 from rotator.core.formatting import (
     format_age,
-    format_limit,
     format_money,
+    format_optional_limit,
     format_time_ago,
     format_timestamp,
     pluralize,
@@ -72,7 +72,7 @@ def print_key_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
             if key.last_used_at is not None
             else "never",
             format_money(key.credits.monthly),
-            "none" if key.limit is None else format_limit(key.limit, key.limit_reset),
+            format_optional_limit(key.limit, key.limit_reset),
             remaining if entry.state == "works" else entry.state,
         ]
         if has_several_workspaces:
