@@ -24,6 +24,7 @@ COMMITS = {
     "0.8.0": "c372e6d4",
     "0.9.0": "55cf10e9",
     "0.10.0": "f9e4ab7c",
+    "0.11.0": "ac70b879",
 }
 """The last commit of each release, oldest first."""
 
