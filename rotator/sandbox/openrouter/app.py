@@ -17,6 +17,7 @@ from rotator.sandbox.openrouter.allowlists import ALLOWLIST_FIELDS
 from rotator.sandbox.openrouter.errors import ApiError
 from rotator.sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
 from rotator.sandbox.openrouter.rate_limits import PREFIX
+from rotator.sandbox.openrouter.streaming import format_event_stream
 
 _ASSIGNMENTS = "/guardrails/{id}/assignments/keys"
 _POLICY_ASSIGNMENT = f"{POLICY_ASSIGNMENTS}/{{hash}}"
@@ -49,6 +50,13 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
             )
 
         return Route(PREFIX + path, endpoint, methods=[method])
+
+    async def complete(request: Request) -> Response:
+        body = _parse_json_object(await request.body())
+        completion = account.complete(request.headers.get("authorization"), body)
+        if body.get("stream"):
+            return Response(format_event_stream(completion), media_type="text/event-stream")
+        return JSONResponse(_add_unknown_fields(completion, account.unknown_response_fields))
 
     async def handle_api_error(_: Request, error: Exception) -> Response:
         assert isinstance(error, ApiError)
@@ -96,7 +104,7 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
                 route("PATCH", f"{path}/{{id}}", partial(account.change_list, path))
                 for path in ALLOWLIST_FIELDS
             ),
-            route("POST", "/chat/completions", account.complete),
+            Route(f"{PREFIX}/chat/completions", complete, methods=["POST"]),
         ],
         exception_handlers={
             ApiError: handle_api_error,

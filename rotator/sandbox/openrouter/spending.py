@@ -98,13 +98,15 @@ class SpendingEndpoints(AccountState):
             if not (free and self.deviations.last_used_at_ignores_free_calls):
                 self._record_use(key)
             message = {"role": "assistant", "content": "This is the sandbox."}
+            finish = {"finish_reason": "stop", "native_finish_reason": "stop"}
             return {
                 "id": "gen-sandbox",
                 "object": "chat.completion",
                 "created": int(now.timestamp()),
                 "system_fingerprint": None,
                 "model": model,
-                "choices": [{"index": 0, "finish_reason": "stop", "message": message}],
+                "provider": "Sandbox",
+                "choices": [{"index": 0, "message": message, **finish}],
                 "usage": {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2},
             }
 
