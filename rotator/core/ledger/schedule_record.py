@@ -10,7 +10,7 @@ configurations would each see a change at every turn, and postpone the rotation 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import ClassVar
 
 from rotator.core.ledger.model import Ledger
@@ -22,6 +22,13 @@ _SCHEDULE = "schedule"
 
 _CHANGED_AT = "schedule_changed_at"
 """The entry that has, under the served key's hash, when the policy changed to a cron expression."""
+
+_CHANGE_BACKDATING = timedelta(minutes=5)
+"""How long before it is first seen a change is dated.
+
+A scheduler may start `run --once` at the cron time itself. That run sees the change a moment after
+the cron time, and must not skip it.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,10 +50,16 @@ class RecordSchedule:
         return ledger if extensions == ledger.extensions else replace(ledger, extensions=extensions)
 
 
+def get_stored_schedule(ledger: Ledger) -> str | None:
+    """Return the schedule's text, or None if only versions before 0.11.0 have written the ledger."""
+    stored = (ledger.extensions or {}).get(_SCHEDULE)
+    return stored if isinstance(stored, str) else None
+
+
 def has_unrecorded_change(ledger: Ledger, policy: RotationPolicy) -> bool:
     """Return whether the stored schedule is outdated, and no change is dated for the served key."""
-    stored = (ledger.extensions or {}).get(_SCHEDULE)
-    if ledger.served is None or not isinstance(stored, str):
+    stored = get_stored_schedule(ledger)
+    if ledger.served is None or stored is None:
         return False
     return stored != _describe(policy) and _get_recorded_change(ledger) is None
 
@@ -54,7 +67,7 @@ def has_unrecorded_change(ledger: Ledger, policy: RotationPolicy) -> bool:
 def find_schedule_change(ledger: Ledger, policy: RotationPolicy, now: datetime) -> datetime | None:
     """Return when the served key's schedule changed to a cron expression, or None if it has not."""
     if policy.cron is not None and has_unrecorded_change(ledger, policy):
-        return now
+        return now - _CHANGE_BACKDATING
     return _get_recorded_change(ledger)
 
 

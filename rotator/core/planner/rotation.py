@@ -13,6 +13,7 @@ from rotator.core.ledger.model import ClaimKind, KeyTerms, Ledger, ServedKey, Tr
 from rotator.core.ledger.schedule_record import (
     RecordSchedule,
     find_schedule_change,
+    get_stored_schedule,
     has_unrecorded_change,
 )
 from rotator.core.model.actions import Finding, Plan, RotateKey, UpdateLedger
@@ -25,6 +26,7 @@ from rotator.core.planner.lost_limit import detect_lost_limit
 from rotator.core.reasons import EMERGENCY_REASONS, Reason
 from rotator.core.rules.desired_state import is_compromised
 from rotator.core.scheduling.schedule import (
+    DEFAULT_ADOPT_OVER,
     RotationDue,
     compute_scheduled_rotation,
     compute_too_old_time,
@@ -152,8 +154,11 @@ def check_overdue(snapshot: Snapshot) -> tuple[Finding, ...]:
     if compute_rotation_due(snapshot) is None:
         return ()
     # Evaluated now, the schedule would give the next window instead of the first one missed.
-    first_due = _compute_scheduled_due(snapshot, served, served.due_from)
-    if snapshot.earliest_now - first_due.at <= _OVERDUE_AFTER:
+    late_since = _compute_scheduled_due(snapshot, served, served.due_from).at
+    if served.claimed_at is None and get_stored_schedule(snapshot.ledger) is None:
+        # 0.10.0 spread first rotations over a week, whatever the schedule, so it has missed none yet.
+        late_since = max(late_since, snapshot.ledger.first_seen + DEFAULT_ADOPT_OVER)
+    if snapshot.earliest_now - late_since <= _OVERDUE_AFTER:
         return ()
     policy = snapshot.target.policy
     windows_hint = (

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.planner.forecast import forecast_next_rotation
+from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.scheduling.schedule import compute_stable_jitter
 from rotator.core.target import RotationPolicy
 from rotator.engine.context import ledger_document_name
@@ -144,6 +145,17 @@ def test_the_log_names_the_settings_behind_the_due_time(policy, adopt_over, name
     assert line.split("`")[1::2] == names
 
 
+@pytest.mark.parametrize(("seconds_late", "rotations"), [(0, 1), (290, 1), (310, 0)])
+def test_a_run_at_the_cron_time_rotates_even_if_it_is_the_first_to_see_the_change(
+    seconds_late, rotations
+):
+    app = Installation(YEARLY)
+    app.clock.advance(SUNDAY + timedelta(seconds=seconds_late) - app.clock.now())
+    app.run(SUNDAYS)
+    app.run_for(DAY)
+    assert (len(app.rotations), app.next_due) == (rotations, SUNDAY + 7 * DAY)
+
+
 def test_another_time_zone_is_a_change():
     app = Installation(SUNDAYS)
     app.run_for(SUNDAY - MONDAY - HOUR)
@@ -187,6 +199,30 @@ def test_without_a_stored_schedule_a_missed_cron_time_is_caught_up(extensions):
     assert len(app.rotations) == 1
 
 
+@pytest.mark.parametrize(
+    ("is_adopted", "has_schedule", "elapsed", "is_overdue"),
+    [
+        (True, False, 9 * DAY - HOUR, False),
+        (True, False, 9 * DAY + HOUR, True),
+        (True, True, 4 * DAY, True),
+        (False, False, 4 * DAY, True),
+    ],
+)
+def test_a_first_rotation_that_0_10_0_planned_is_not_overdue_for_nine_days(
+    is_adopted, has_schedule, elapsed, is_overdue
+):
+    app = Installation(cron("0 3 * * *"))
+    if not is_adopted:
+        app.run_for(DAY)
+    if not has_schedule:
+        app.store_extensions({})
+    app.run()
+    now = MONDAY + elapsed
+    snapshot = replace(app.report.snapshot, now=now, vault_now=now)
+    assert bool(check_overdue(snapshot)) is is_overdue
+    assert compute_rotation_due(snapshot).at == now
+
+
 WEEKLY_TIMES = st.tuples(st.integers(0, 59), st.integers(0, 23), st.integers(1, 7))
 
 
@@ -203,6 +239,10 @@ def test_a_running_daemon_rotates_at_cron_times_and_at_no_other(age, hours_under
     app.run_for(hours_under_every * HOUR)
     for policy, (weekly_time, hours) in zip(policies, periods, strict=True):
         app.run(policy)
+        if app.rotations:  # A change applies to the five minutes before it is seen.
+            seen_at = app.rotations.pop()
+            recent = [seen_at - timedelta(minutes=minutes) for minutes in range(6)]
+            assert weekly_time in {(at.minute, at.hour, at.isoweekday()) for at in recent}
         app.run_for(hours * HOUR)
         assert {(at.minute, at.hour, at.isoweekday()) for at in app.rotations} == {weekly_time}
         app.rotations.clear()
