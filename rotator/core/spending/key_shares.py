@@ -25,10 +25,11 @@ class KeyShare:
 def plan_key_shares(
     snapshot: Snapshot, served: IssuedKey, *, may_raise: bool, may_lower: bool
 ) -> Iterator[KeyShare]:
-    """Yield each limit to change, the served key's first. An old key's limit is only lowered."""
+    """Yield each limit to change, the served key's first. A leaked key's limit is only lowered."""
     budget = build_configured_budget(snapshot, served, counted={served.hash})
     if budget is None or budget.limit.reset or not can_set_served_limit(snapshot):
         return
+    leaked = {old.hash for old in snapshot.ledger.retiring if old.compromised}
     for key in (served, *_iter_own_old_keys(snapshot)):
         share = budget.compute_key_share(key.hash)
         amount = share.amount or 0.0
@@ -37,8 +38,11 @@ def plan_key_shares(
             amount += count_against_limit(share, recorded) or 0.0
         amount = clamp_limit(min(amount, budget.limit_amount)) or 0.0
         current = inf if key.limit is None else key.limit
-        is_raise = amount > current and may_raise and key is served and not budget.is_exhausted()
-        if is_raise or (amount < current and may_lower and key.limits_known):
+        can_lower = may_lower and key.limits_known
+        # A correction must reach each old key that a mistaken amount has stopped.
+        can_raise = may_raise and (key is served or can_lower) and key.hash not in leaked
+        is_raise = amount > current and can_raise and not budget.is_exhausted()
+        if is_raise or (amount < current and can_lower):
             yield KeyShare(key, replace(share, amount=amount), is_raise)
 
 

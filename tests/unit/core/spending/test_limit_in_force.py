@@ -103,8 +103,9 @@ def test_a_higher_limit_is_noted_only_while_the_key_can_overspend():
     assert check_higher_limit(observe(5, 100, limit=inf)) is None
 
 
-def shares(snapshot):
-    planned = plan_key_shares(snapshot, snapshot.find_served_key(), may_raise=True, may_lower=True)
+def shares(snapshot, may_lower=True):
+    served_key = snapshot.find_served_key()
+    planned = plan_key_shares(snapshot, served_key, may_raise=True, may_lower=may_lower)
     return {share.key.hash: share.limit.amount for share in planned}
 
 
@@ -117,8 +118,9 @@ def test_add_changes_the_limit_of_no_shared_borrowed_or_leaked_key(own_limit):
         assert not shares(observe(10, own_limit, served=served(A, **{flag: True}))), flag
 
 
-def test_add_lowers_only_the_target_s_own_working_old_keys():
-    def with_old_key(limit=900, disabled=False, **fields):
+@pytest.mark.parametrize("old_limit", [20, 900])
+def test_add_raises_and_lowers_only_the_target_s_own_working_old_keys(old_limit):
+    def with_old_key(limit=old_limit, disabled=False, **fields):
         return listing_snapshot(
             lifetime_key(A, 10, 900),
             replace(lifetime_key(B, 30, limit), disabled=disabled),
@@ -127,8 +129,10 @@ def test_add_lowers_only_the_target_s_own_working_old_keys():
         )
 
     assert shares(with_old_key()) == {A: 70, B: 90}
+    assert B not in shares(with_old_key(), may_lower=False)
+    assert shares(with_old_key(limit=900, compromised=True))[B] == 90
     for snapshot in (
-        with_old_key(limit=50),
+        with_old_key(limit=20, compromised=True),
         with_old_key(disabled=True),
         with_old_key(limit_kept=True),
         with_old_key(elsewhere=True),
