@@ -35,9 +35,9 @@ KEY_COLUMN = "key"
 """The name of the column that `--key-column` selects. No title selects it by itself."""
 
 _REMAINING_BUDGET = Restriction(
-    "the budget of new customers who would have no limit",
+    "a remaining budget",
     "limit",
-    "they may spend that many US dollars in the period of limit_reset or of the group",
+    "customers may spend that many US dollars in the period of limit_reset or of the group",
 )
 
 
@@ -55,7 +55,8 @@ class CsvHeader:
         unread_key_columns: those of `ignored_columns` that the operator did not name, and that
             contain OpenRouter keys.
         key_hash_columns: the same for hashes and masked labels of keys.
-        problems_if_unlimited: the errors that apply only if a new customer would have no limit.
+        remainder_errors: by column index, the error for a row whose customer would have no limit,
+            although that unread column has a remaining budget.
     """
 
     names: tuple[str | None, ...]
@@ -64,7 +65,7 @@ class CsvHeader:
     problems: tuple[CsvProblem, ...]
     unread_key_columns: tuple[str, ...]
     key_hash_columns: tuple[str, ...]
-    problems_if_unlimited: tuple[CsvProblem, ...]
+    remainder_errors: Mapping[int, str]
 
 
 def setting_for_column(name: str) -> str:
@@ -141,12 +142,12 @@ def read_header(
             "another column"
         )
     problems = tuple(CsvProblem(header.line, error) for error in errors)
-    problems_if_unlimited = tuple(
-        CsvProblem(header.line, _describe_restriction(title, _REMAINING_BUDGET, present))
+    remainder_errors = {
+        index: _describe_restriction(title, _REMAINING_BUDGET, present)
         for index, title in enumerate(header.cells)
         if names[index] is None and normalized_titles[index] not in ignored
         if is_remaining_budget(title, values.get(index, ()))
-    )
+    }
     return CsvHeader(
         tuple(names),
         tuple(skipped),
@@ -154,7 +155,7 @@ def read_header(
         problems,
         tuple(with_keys),
         tuple(with_hashes),
-        problems_if_unlimited,
+        remainder_errors,
     )
 
 

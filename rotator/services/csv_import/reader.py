@@ -27,6 +27,7 @@ from rotator.services.csv_import.records import (
     normalize_column_title,
     read_records,
 )
+from rotator.services.csv_import.restrictions import is_remaining_budget
 
 _AMBIGUOUS_SUM_LABEL = re.compile("overall|suma|somme|soma|summa")
 """Labels of a sum row that are also names of people and companies."""
@@ -50,12 +51,14 @@ class CustomerRow:
         settings: the values, in the format of the customer list. An empty cell sets nothing.
         looks_like_sum: whether the row may be a spreadsheet's sum row instead of a customer.
         key: the customer's existing key, or None.
+        remainder_errors: those of `CsvHeader.remainder_errors` for which this row has an amount.
     """
 
     line: int
     settings: Mapping[str, str | float]
     looks_like_sum: bool = False
     key: Secret | None = field(default=None, compare=False)
+    remainder_errors: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +70,7 @@ class CustomerFile:
         ignored_columns: the titles of the columns that are not read.
         problems: the invalid and the ambiguous values.
         ignored_lines: the line numbers of title rows, and of the rows that `--ignore-row` skipped.
-        doubtful_columns, unread_key_columns, key_hash_columns, problems_if_unlimited: see
-            `CsvHeader`.
+        doubtful_columns, unread_key_columns, key_hash_columns: see `CsvHeader`.
     """
 
     rows: Mapping[str, CustomerRow]
@@ -78,7 +80,6 @@ class CustomerFile:
     doubtful_columns: tuple[str, ...] = ()
     unread_key_columns: tuple[str, ...] = ()
     key_hash_columns: tuple[str, ...] = ()
-    problems_if_unlimited: tuple[CsvProblem, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +142,12 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
                 problems.append(CsvProblem(line, message))
             else:
                 key = _parse_key(_get_cell(names, cells, KEY_COLUMN), line, problems)
-                rows[customer] = CustomerRow(line, settings, key=key)
+                errors = tuple(
+                    error
+                    for index, error in header.remainder_errors.items()
+                    if is_remaining_budget(header_record.cells[index], cells[index : index + 1])
+                )
+                rows[customer] = CustomerRow(line, settings, key=key, remainder_errors=errors)
                 labels[customer] = label
     for customer in _find_sum_rows(rows, labels):
         rows[customer] = replace(rows[customer], looks_like_sum=True)
@@ -153,7 +159,6 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
         header.doubtful_columns,
         header.unread_key_columns,
         header.key_hash_columns,
-        header.problems_if_unlimited,
     )
 
 

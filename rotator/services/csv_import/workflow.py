@@ -168,14 +168,15 @@ def _validate_rows(
         )
     except CustomerValidationError as error:
         raise InvalidCsvError([*errors, *_locate_errors(customer_file, error)]) from None
-    if customer_file.problems_if_unlimited and any(
-        group.resolve_key_settings(predicted.roster.customers[customer]).limit in (None, inf)
+    errors += (
+        CsvProblem(row.line, f"this customer would have no limit: {message}")
         for customer, row in customer_file.rows.items()
+        for message in row.remainder_errors
         if customer in predicted.roster.customers and customer not in roster.customers
         # An existing key passes on its own limit, and an explicit "unlimited" is deliberate.
         if not row.key and predicted.roster.customers[customer].limit is None
-    ):
-        errors += customer_file.problems_if_unlimited
+        if group.resolve_key_settings(predicted.roster.customers[customer]).limit in (None, inf)
+    )
     if errors:
         raise InvalidCsvError(errors)
     return predicted
