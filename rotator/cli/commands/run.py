@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import datetime
 from functools import partial
 from typing import Any
 
@@ -16,11 +17,19 @@ from rotator.cli.common.key_rule_output import (
 from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
 from rotator.cli.common.state_styles import STATE_STYLES
 from rotator.cli.common.target_format import failure_to_json, target_to_json
-from rotator.cli.output import echo, print_failure, print_json, warn
+from rotator.cli.output import echo, is_terminal, print_failure, print_json, warn
 from rotator.config.salvage import salvage_for_notification
-from rotator.core.formatting import format_names, pluralize, short_hash
+from rotator.core.formatting import (
+    format_local_time,
+    format_names,
+    format_time_until,
+    pluralize,
+    short_hash,
+)
 from rotator.core.model.actions import summarize_actions
+from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import TargetState
+from rotator.core.rules.drain import RetirementStage
 from rotator.errors import ConfigurationError
 from rotator.services.run.failures import report_configuration_error
 from rotator.services.run.once import (
@@ -40,6 +49,12 @@ _IDLE_STATES = frozenset(
     }
 )
 """A target in one of these states is only counted in the output, unless the run changed it."""
+
+_NEXT_STEP_BY_STAGE = {
+    RetirementStage.GRACE: "the grace period of {key} ends",
+    RetirementStage.DRAIN: "{key} is due for a usage check",
+    RetirementStage.QUARANTINE: "{key} is due for deletion",
+}
 
 
 @click.command()
@@ -167,6 +182,10 @@ def _print_result(result: SingleRunResult, *, force: bool) -> None:
             echo(line, color=STATE_STYLES.get(target.status.state))
     idle_count = f"; nothing to do for {idle}" if idle else ""
     echo(f"{pluralize(len(result.targets), 'target')}{idle_count}")
+    if is_terminal() and not any(target.actions or target.failure for target in result.targets):
+        steps = (step for target in result.targets for step in _list_next_steps(target.status))
+        if earliest := min(steps, default=None):
+            echo(f"Next: {earliest[1]}.")
     for target in result.unconfigured_targets:
         blocked = "an old key stays enabled" if target.status.blocked_findings else ""
         summary = ", ".join(filter(None, (summarize_actions(target.actions), blocked)))
@@ -176,6 +195,23 @@ def _print_result(result: SingleRunResult, *, force: bool) -> None:
         echo(f"The next run continues with {pluralize(pending, 'unmanaged key')}.")
     for warning in result.warnings:
         warn(warning)
+
+
+def _list_next_steps(status: TargetStatus) -> Iterator[tuple[datetime, str]]:
+    """Yield the time and the description of each future step of a target. A hold stops them all."""
+    now = status.observed_at
+    if now is None or status.hold is not None:
+        return
+    target = status.target
+    steps = [(status.next_due, f"{target.name} is due for rotation")]
+    for retiring in status.retiring:
+        if template := _NEXT_STEP_BY_STAGE.get(retiring.progress.stage):
+            key = f"{target.name}'s old key {short_hash(retiring.key.hash)}"
+            steps.append((retiring.progress.until, template.format(key=key)))
+    for at, step in steps:
+        if at is not None and at > now:
+            local_time = format_local_time(at, target.policy.timezone)
+            yield at, f"{step} at {local_time} ({format_time_until(at, now)})"
 
 
 def _describe_bookkeeping(target: ReconciledTarget) -> str:

@@ -12,11 +12,12 @@ from enum import Enum, auto
 from rotator.core.customers.problems import are_settings_applied
 from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import FailureRecord
-from rotator.core.model.actions import RollBackKey, RotateKey
+from rotator.core.model.actions import Plan, RollBackKey, RotateKey
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
+from rotator.daemon.controller.skipped_rotations import SkippedRotations
 from rotator.engine.reconcile import ReconcileReport
 
 _log = logging.getLogger(__name__)
@@ -85,6 +86,7 @@ class TargetRegistry:
 
     def __init__(self, targets: Iterable[Target]) -> None:
         self._lock = threading.Lock()
+        self._skipped = SkippedRotations()
         self._entries = {target.name: RegistryEntry(target) for target in targets}
 
     def configure(self, targets: Iterable[Target]) -> TargetSetDiff:
@@ -109,6 +111,7 @@ class TargetRegistry:
                 self._entries[name] = entry
             for name in changed:
                 self._entries[name].settings_state = SettingsState.CHANGED
+            self._skipped.mark_tried(old.keys() - new.keys())
             return TargetSetDiff(
                 tuple(sorted(new.keys() - old.keys())),
                 tuple(sorted(old.keys() - new.keys())),
@@ -286,21 +289,36 @@ class TargetRegistry:
                 entry.wake_at = report.finished_at + min_delay
             if entry.target != target:
                 entry.wake_at = report.finished_at  # the settings changed during the reconcile
-            if entry.request is not None:
-                # Compare by identity, because a newer request can be equal to a finished one.
-                included_request = entry.request is request
-                if included_request and report.request is not None:
-                    # This copy has the baseline, which names the key to replace. Keeping it
-                    # prevents a retry from rotating the target twice.
-                    entry.request = report.request
-                if _is_request_finished(entry.request, report, included_request=included_request):
-                    entry.request = None
-                elif not included_request and report.failure is None:
-                    # The request arrived during the reconcile, so its `enqueue` may have been
-                    # ignored.
-                    retry_at = report.finished_at + min_delay
-                    entry.wake_at = min(entry.wake_at or retry_at, retry_at)
+            self._update_request(entry, report, min_delay, request)
             return entry.wake_at
+
+    def _update_request(
+        self,
+        entry: RegistryEntry,
+        report: ReconcileReport,
+        min_delay: timedelta,
+        request: OperatorRequest | None,
+    ) -> None:
+        """Finish or keep an entry's pending request, for `record_report`, which holds the lock."""
+        if entry.request is None:
+            return
+        # Compare by identity, because a newer request can be equal to a finished one.
+        included_request = entry.request is request
+        if included_request and report.request is not None:
+            # This copy has the baseline, which names the key to replace. Keeping it prevents a
+            # retry from rotating the target twice.
+            entry.request = report.request
+        if report.ledger is not None and entry.request.is_rotation_done(report.ledger):
+            entry.request = None
+        elif included_request and (plan := _find_blocking_plan(report)) is not None:
+            entry.request = None
+            self._skipped.add(entry.target.name, plan)
+        elif not included_request and report.failure is None:
+            # The request arrived during the reconcile, so its `enqueue` may have been ignored.
+            retry_at = report.finished_at + min_delay
+            entry.wake_at = min(entry.wake_at or retry_at, retry_at)
+            return
+        self._skipped.mark_tried([entry.target.name])
 
     def request_rotation_of_all(self) -> list[str]:
         """Add a rotation request to each configured target that has none, and return the names."""
@@ -310,6 +328,7 @@ class TargetRegistry:
                 if entry.target.is_configured and entry.request is None:
                     entry.request = OperatorRequest(names_target=False)
                     names.append(name)
+            self._skipped.expect(names)
             return names
 
     def pending_requests(self) -> dict[str, OperatorRequest]:
@@ -357,21 +376,12 @@ def _log_external_rotation(previous: ReconcileReport | None, current: ReconcileR
         _log.info(message, current.target.name, short_hash(served[1].hash))
 
 
-def _is_request_finished(
-    request: OperatorRequest, report: ReconcileReport, *, included_request: bool
-) -> bool:
-    """Return whether a requested rotation is done, or is blocked, for example by a hold.
+def _find_blocking_plan(report: ReconcileReport) -> Plan | None:
+    """Return the report's plan if it ends a request without a rotation, for example for a hold.
 
-    A request that only waits for a claim or for a retry is not finished. It counts as blocked only
-    if a reconcile that included it ended with neither an action nor a failure.
-
-    Args:
-        included_request: whether the reconcile that produced the report started with the request.
+    A request that only waits for a claim or for a retry is not blocked.
     """
-    ledger = report.snapshot.observed_ledger.ledger if report.snapshot is not None else None
-    if ledger is not None and request.is_rotation_done(ledger):
-        return True
     plan = report.plan
-    if not included_request or plan is None or plan.action or report.failure is not None:
-        return False
-    return plan.reason not in _REQUEST_PENDING_REASONS
+    if plan is None or plan.action or report.failure is not None:
+        return None
+    return None if plan.reason in _REQUEST_PENDING_REASONS else plan

@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rotator.core.formatting import short_hash
-from rotator.core.reasons import Reason
+from rotator.core.reasons import EMERGENCY_REASONS, SCHEDULED_REASONS, Reason
 from rotator.core.scheduling.timestamps import format_whole_seconds
 from rotator.engine.context import Context, log
 from rotator.errors import (
@@ -44,6 +44,14 @@ _AWAITED_BY_EVENT = {
     "key.disable": "OpenRouter to disable the key",
     "key.delete": "OpenRouter to delete the key",
     "secret.publish": "the store to save the new key",
+}
+
+_CREATION_CAUSES: dict[str | None, str] = {
+    **dict.fromkeys(SCHEDULED_REASONS, "on schedule"),
+    **dict.fromkeys((Reason.REQUESTED, Reason.OVERWRITE_FOREIGN), "on request"),
+    **dict.fromkeys((*EMERGENCY_REASONS, Reason.PUT_BACK_COMPROMISED), "after a leak"),
+    **dict.fromkeys(REJECTED_KEY_REASONS, "because the served key is invalid"),
+    Reason.FIRST_KEY: "because the field is empty",
 }
 
 
@@ -121,10 +129,17 @@ def build_step_fields(intent: Event, key_hash: str | None) -> dict[str, str | No
 
 
 def _log_step(intent: Event, key_hash: str | None, deletes_at: datetime | None) -> None:
+    from rotator.events import KeyCreate, SecretPublish
+
     subject = f"target {intent.target}" if intent.target else "account"
     message = f"{intent.log_message} {short_hash(key_hash or '')}"
     fields = build_step_fields(intent, key_hash)
-    if deletes_at is not None:
+    if isinstance(intent, KeyCreate) and intent.target:
+        cause = _CREATION_CAUSES.get(intent.reason, "to replace the served key")
+        message += f" {cause} (`{intent.reason}`)"
+    elif isinstance(intent, SecretPublish):
+        message += f" at {intent.path}#{intent.field}"
+    elif deletes_at is not None:
         fields["until"] = format_whole_seconds(deletes_at)
         message += f", which will be deleted after {fields['until']} (`quarantine`)"
     log.info("%s: %s", subject, message, extra={"json_fields": fields})

@@ -11,6 +11,7 @@ from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.engine.reconcile import ReconcileReport
 from tests.support.samples.builders import (
     FAILURE,
+    FOREIGN,
     HELD,
     HOUR,
     NOW,
@@ -113,3 +114,35 @@ def test_a_second_request_merges_into_the_pending_one() -> None:
     registry, request = registry_with_request()
     assert registry.request_rotation_of_all() == []
     assert registry.pending_requests() == {NAME: request}
+
+
+def record_idle(registry: TargetRegistry, name: str, observed: Snapshot) -> None:
+    configured, _, request = registry.get(name)
+    registry.record_report(configured, idle_report(observed), SOON, request)
+
+
+def test_skipped_targets_share_one_line_with_ten_names_and_every_reason(caplog) -> None:
+    held = list("abcdefghijk")
+    registry = TargetRegistry(replace(target(), name=name) for name in [*held, "odd", "failing"])
+    registry.request_rotation_of_all()
+    request = OperatorRequest(names_target=False, baseline=RequestBaseline(A))
+    for name in held:
+        record_idle(registry, name, snapshot(ledger(hold=HELD), request=request))
+    record_idle(registry, "odd", snapshot(ledger(served=None, foreign=FOREIGN), request=request))
+    for _ in range(2):
+        record_idle(registry, "failing", snapshot(ledger(failure=FAILURE), request=request))
+    assert list(registry.pending_requests()) == ["failing"]
+    (line,) = caplog.messages
+    assert line == (
+        "skipped the requested rotation of 12 targets: "
+        "odd (`foreign_value`); a, b, c, d, e, f, g, h, i, 2 more (`held`)"
+    )
+
+
+def test_a_removed_target_does_not_hold_back_the_line_about_skipped_targets(caplog) -> None:
+    registry = TargetRegistry([target(), replace(target(), name="removed")])
+    registry.request_rotation_of_all()
+    request = registry.pending_requests()[NAME]
+    record_idle(registry, NAME, snapshot(ledger(hold=HELD), request=request))
+    registry.configure([target()])
+    assert caplog.messages == [f"skipped the requested rotation of one target: {NAME} (`held`)"]

@@ -67,6 +67,17 @@ def assert_until(line, expected):
     assert abs(datetime.fromisoformat(line["until"]) - expected) < timedelta(seconds=3)
 
 
+def test_a_rotation_logs_its_cause_and_its_secret(engine):
+    engine.rotate()
+    new = engine.served_hash()
+    first, second = engine.lines("created key")
+    assert first["event"].endswith(f"{engine.old[:12]} because the field is empty (`first_key`)")
+    assert second["event"].endswith(f"{new[:12]} on request (`requested`)")
+    assert "reason" not in second, "users' alerts about problems match on this field"
+    (published,) = engine.lines("now serves", key_hash=new)
+    assert published["event"].endswith(f"{new[:12]} at {target().secret}")
+
+
 def test_the_grace_period_is_logged_and_audited_once_with_its_end(engine):
     engine.rotate()
     ends_at = engine.clock.now() + POLICY.grace

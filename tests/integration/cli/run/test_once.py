@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.integration.cli.terminal import on_a_terminal
 from tests.support.stand import QUICK, Stand, eventually
 
 
@@ -149,10 +150,27 @@ def test_force_rotates_each_target_once_except_one_on_hold(stand: Stand) -> None
     assert stand.served("calm") != before["calm"]
     assert stand.served("held") == before["held"]
     assert "held: held, nothing done" in result.stdout
+    assert 'skipped the requested rotation of one target: held (`held`)"' in result.stderr
     assert len(stand.issued()) == 4
     assert stand.sandbox.account.works(before["calm"]), "the old key has its grace period"
     *_, command = (event for event in stand.events() if event["event"] == "operator.command")
     assert (command["command"], command["detail"]) == ("rotate", "--all")
+
+
+def test_an_idle_run_says_what_is_due_next_only_on_a_terminal(stand: Stand) -> None:
+    def run() -> str:
+        return " ".join(on_a_terminal(stand, "run", "--once"))
+
+    assert "Next:" not in run(), "this run creates the first key"
+    assert "Next: billing-api is due for rotation at 2" in run()
+    piped = stand.call("run", "--once")
+    assert piped.stdout == "1 target; nothing to do for 1\n"
+    assert "Next:" not in piped.stderr
+    old = stand.served()
+    stand.call("rotate", "billing-api")
+    assert f"Next: the grace period of billing-api's old key {old[:12]} ends" in run()
+    stand.call("hold", "billing-api", "--why", "test")
+    assert "Next:" not in run()
 
 
 def test_force_fails_if_a_rotation_has_to_wait(stand: Stand) -> None:
