@@ -82,7 +82,7 @@ def is_awaiting_switch(snapshot: Snapshot, entry: RetiringKey, policy: Retiremen
     must_wait = entry.is_named_by_operator or (
         was_used_late(snapshot, entry, policy) and not is_overridden
     )
-    return must_wait and not _was_newer_key_used(snapshot, entry)
+    return must_wait and not was_newer_key_used(snapshot, entry)
 
 
 def has_new_key_spent(snapshot: Snapshot) -> bool:
@@ -96,7 +96,7 @@ def has_new_key_spent(snapshot: Snapshot) -> bool:
     return served is not None and served.claimed_at is not None and bool(key and key.usage)
 
 
-def _was_newer_key_used(snapshot: Snapshot, entry: RetiringKey) -> bool:
+def was_newer_key_used(snapshot: Snapshot, entry: RetiringKey) -> bool:
     """Return whether spending proves the use of a key that was served after an old key."""
     if has_new_key_spent(snapshot):
         return True

@@ -187,10 +187,17 @@ class _EmergencyRotation:
             # These keys were already retiring, or another process's ordinary rotation was first.
             for key_hash in unflagged:
                 edit_ledger(context, operation.target, edits.MarkKeyCompromised(key_hash))
-            return self._check_stopped(reconcile(context, operation.target, request=request))
+            return self._reconcile_again(request)
         if is_stale:
             return check_stale_ledger(operation, report, fail_fast=self._fail_fast)
         return self._check_disabled(report, ledger, request, leaked)
+
+    def _reconcile_again(self, request: OperatorRequest) -> Outcome | None:
+        """Reconcile immediately, because more keys were flagged, and check the result."""
+        operation = self._operation
+        warn = operation.report_progress
+        report = reconcile(operation.context, operation.target, request=request, on_cut_off=warn)
+        return self._check_stopped(report)
 
     def _check_disabled(
         self,
@@ -225,7 +232,7 @@ class _EmergencyRotation:
         if not all_disabled:
             return check_blocked(operation, report, fail_fast=self._fail_fast)
         if not request.single_key and self._add_former_keys(ledger):
-            return self._check_stopped(reconcile(context, operation.target, request=request))
+            return self._reconcile_again(request)
         self._flag_in_peer_ledgers(hashes)
         if request.single_key:
             self._take_over_former_keys(ledger)

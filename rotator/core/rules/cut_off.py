@@ -1,0 +1,60 @@
+"""Recognizes that the disabling of an old key may have cut off its application.
+
+The `not_switched` finding ends with the disabling, which is when the outage begins. An incident
+follows it, and not another finding, because the key's last user may have been a thief.
+"""
+
+from __future__ import annotations
+
+from rotator.core.formatting import short_hash
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import RetiringKey
+from rotator.core.model.actions import Action, DisableOldKey, Finding, UpdateLedger
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.spending_readings import apply_reading
+from rotator.core.rules.switching import (
+    LATE_USE_REPORTED_FOR,
+    list_newer_old_keys,
+    was_newer_key_used,
+    was_used_late,
+)
+from rotator.core.target import AccessState
+
+
+def find_key_disabled_in_use(snapshot: Snapshot, action: Action) -> RetiringKey | None:
+    """Return the old key that an action disables, if the key was used late within the last day."""
+    if snapshot.access is not AccessState.ACTIVE or not snapshot.target.is_configured:
+        return None
+    entry = _find_disabled_key(snapshot, action)
+    if entry is None or (key := snapshot.find_key(entry.hash)) is None:
+        return None
+    policy = get_retirement_policy(snapshot)
+    entry = apply_reading(entry, key, policy, snapshot.latest_now)
+    is_recent = entry.last_used_at and snapshot.now - entry.last_used_at <= LATE_USE_REPORTED_FOR
+    return entry if is_recent and was_used_late(snapshot, entry, policy) else None
+
+
+def _find_disabled_key(snapshot: Snapshot, action: Action) -> RetiringKey | None:
+    match action:
+        case DisableOldKey(claim):
+            return snapshot.ledger.find_retiring_key(claim.key or "")
+        case UpdateLedger(edits.RecordKeyDisabled(key_hash)):
+            # After a crash or a lost response, a later plan finds that the request took effect.
+            entry = snapshot.ledger.find_retiring_key(key_hash)
+            return entry if entry is not None and entry.disable_claimed else None
+    return None
+
+
+def check_cut_off(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
+    """Return the incident for a key that was disabled in use, unless a newer key has spent."""
+    newer = (snapshot.find_key(key.hash) or key for key in list_newer_old_keys(snapshot, entry))
+    if was_newer_key_used(snapshot, entry) or any(key.usage for key in newer):
+        return None
+    detail = (
+        f"The old key {short_hash(entry.hash)} was disabled. The key was last used at "
+        f"{entry.last_used_at:%Y-%m-%d %H:%M} UTC. If that was your application, its requests fail "
+        "until it loads the new key."
+    )
+    return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
