@@ -12,6 +12,25 @@ groups:
           summary: rotator is not running or cannot be scraped
           description: No keys may be rotated, and no other rotator alert can fire. Served keys keep working.
           runbook_url: docs/runbook.md#rotatorabsent
+      - alert: RotatorInstallationMissing
+        # Not by instance, which changes when a pod is replaced. If all are gone, RotatorAbsent fires.
+        expr: |
+          (max by (job, namespace) (max_over_time(rotator_build_info[1d]))
+            unless on (job, namespace) rotator_build_info)
+            and on () rotator_build_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: An installation of rotator in job {{ $labels.job }} is not running or cannot be scraped
+          description: Its keys may not be rotated, and none of its other alerts can fire. Served keys keep working.
+          runbook_url: docs/runbook.md#rotatorinstallationmissing
+      - alert: RotatorCrashLooping
+        expr: changes(rotator_start_timestamp_seconds[30m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: rotator on {{ $labels.instance }} has restarted more than three times in 30 minutes
+          description: Rotations may be late, and other alerts may not fire, because each restart resets their delays.
+          runbook_url: docs/runbook.md#rotatorcrashlooping
       - alert: RotatorDeadLoop
         expr: |
           (rotator_heartbeat_timestamp_seconds > 0 and time() - rotator_heartbeat_timestamp_seconds > 180)
@@ -38,6 +57,18 @@ groups:
           summary: rotator on {{ $labels.instance }} cannot use its store
           description: No key is rotated, and no customer is added or suspended, until Vault or the embedded store is available. Served keys keep working.
           runbook_url: docs/runbook.md#rotatorstoreunavailable
+      - alert: RotatorVaultCredentialExpiring
+        # The count includes an expiring management key, which has its own alert.
+        expr: |
+          rotator_problems{kind="credential_expiring"} > 1
+            or (rotator_problems{kind="credential_expiring"} == 1
+              unless ignoring (kind) (rotator_management_key_expiry_timestamp_seconds > 0) - time() < 14 * 86400)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The Vault secret ID or token of rotator on {{ $labels.instance }} is about to expire
+          description: When the credential expires, rotator can no longer log in to Vault, and rotation stops.
+          runbook_url: docs/runbook.md#rotatorvaultcredentialexpiring
       - alert: RotatorManagementKeyRefused
         expr: rotator_management_key_refused == 1
         for: 5m
@@ -88,6 +119,14 @@ groups:
           summary: rotator on {{ $labels.instance }} cannot write the audit trail
           description: No keys are rotated until the audit trail is writable again. Served keys keep working.
           runbook_url: docs/runbook.md#rotatorauditfailing
+      - alert: RotatorNotificationsFailing
+        expr: rotator_problems{kind="notifications_undelivered"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: rotator on {{ $labels.instance }} cannot deliver its notifications
+          description: No destination has accepted a pending notification. rotator keeps retrying, and rotations continue.
+          runbook_url: docs/runbook.md#rotatornotificationsfailing
       - alert: RotatorReloadFailing
         expr: rotator_config_reload_failing == 1
         for: 15m

@@ -40,7 +40,7 @@ def _collect_evidence(state: DaemonState) -> Evidence:
         store=_require_recent(state, state.store_attempt, f"check of {state.store_title}"),
         audit=_require_recent(state, state.audit_attempt, "check of the audit trail"),
         listing=_require_recent(state, state.listing_attempt, "listing of the account's keys"),
-        has_undelivered_alerts=state.has_undelivered_alerts,
+        has_undelivered_alerts=bool(state.has_undelivered_alerts),
     )
 
 

@@ -33,6 +33,8 @@ class PingJob:
         notify = state.config.notify
         if notify is None or notify.ping is None or state.clock.monotonic() < self._next_at:
             return False
+        if state.has_undelivered_alerts is None:
+            return False  # Otherwise, a daemon in a crash loop would ping, but never notify.
         return assess_daemon_health(state).can_work and state.unhealthy_reason() is None
 
     def _run(self) -> None:

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 APPROLE = (
     'auth = { method = "approle", role_id = { env = "ROLE" }, secret_id = { env = "SECRET" } }'
 )
-NOTIFY = '[notify]\nto = [{ env = "DESTINATION" }]\nping = { env = "SWITCH" }\n'
+NOTIFY = '[notify]\nto = [{ env = "DESTINATION" }]\nping = { env = "SWITCH" }\nevery = "1s"\n'
 
 
 class Installation:

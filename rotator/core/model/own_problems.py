@@ -11,3 +11,4 @@ class OwnProblemKind(Enum):
     STORE_UNAVAILABLE = "the store is unavailable"
     AUDIT_UNWRITABLE = "the audit trail cannot be written"
     CONFIG_NOT_IN_FORCE = "the last configuration reload failed"
+    NOTIFICATIONS_UNDELIVERED = "notifications cannot be delivered"

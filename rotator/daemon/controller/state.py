@@ -95,7 +95,8 @@ class DaemonState:
         listing_attempt: the result of the latest key listing (listing and resync jobs).
         store_attempt: the result of the latest check of the store (liveness job).
         audit_attempt: the same for the audit trail (liveness job).
-        has_undelivered_alerts: whether a pending notification reached nobody (notification thread).
+        has_undelivered_alerts: whether a pending notification reached nobody, or None until the
+            first complete check for alerts (notification thread).
         anomaly_alerts, spend_anomalies, key_alerts, key_rule_error, key_rule_alerts, disabled_keys,
             expiry_alerts: `monitor_reports` in its released forms, which rotator does not read.
     """
@@ -139,7 +140,7 @@ class DaemonState:
     listing_attempt: Attempt | None = field(default=None, kw_only=True)
     store_attempt: Attempt | None = field(default=None, kw_only=True)
     audit_attempt: Attempt | None = field(default=None, kw_only=True)
-    has_undelivered_alerts: bool = field(default=False, kw_only=True)
+    has_undelivered_alerts: bool | None = field(default=False, kw_only=True)
     expiry_alerts: Mapping[str, AlertSet] = field(default_factory=dict, kw_only=True)
     monitor_reports: dict[str, AccountReport] = field(default_factory=dict, kw_only=True)
 
@@ -286,4 +287,6 @@ def find_own_problems(state: DaemonState, audit_error: str | None) -> dict[OwnPr
         OwnProblemKind.AUDIT_UNWRITABLE: audit_error,
         OwnProblemKind.CONFIG_NOT_IN_FORCE: state.reload_error,
     }
+    if state.has_undelivered_alerts:
+        causes[OwnProblemKind.NOTIFICATIONS_UNDELIVERED] = "A notification reached no destination"
     return {kind: cause for kind, cause in causes.items() if cause is not None}

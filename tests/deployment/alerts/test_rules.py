@@ -21,6 +21,8 @@ INSTANCE = 'job="rotator",instance="a"'
 PER_TARGET = f'target="billing-api",{INSTANCE}'
 LABELS = {"job": "rotator", "instance": "a"}
 TARGET = {**LABELS, "target": "billing-api"}
+PRODUCTION = {"job": "rotator", "namespace": "production"}
+PRODUCTION_POD = 'rotator_build_info{job="rotator",namespace="production",instance="old"}'
 UP = {f'rotator_build_info{{version="1",{INSTANCE}}}': "1x6000"}
 
 
@@ -32,7 +34,7 @@ class Case:
         alert: the alert's name.
         series: values in promtool's notation, one per minute, by series name with labels.
         fires: the minute at which the alert must be firing.
-        silent: a minute at which it must not be firing yet, or None.
+        silent: a minute at which it must not be firing, or None.
         labels: the alert's labels, without the severity.
         value: the value that the annotations show.
     """
@@ -56,6 +58,25 @@ def attention(reason: str) -> dict[str, str]:
 HOURS, DAYS = 3600, 86400
 CASES = [
     Case("RotatorAbsent", {}, 6, 4, {}),
+    Case("RotatorInstallationMissing", {PRODUCTION_POD: "1x10 stale"}, 16, 15, PRODUCTION),
+    Case("RotatorInstallationMissing", {PRODUCTION_POD: "1x10 stale"}, 1449, 1451, PRODUCTION),
+    Case("RotatorCrashLooping", {f"rotator_start_timestamp_seconds{{{INSTANCE}}}": "1 2 3 4 stale 5"}, 5, 4),
+    *(
+        Case(
+            "RotatorVaultCredentialExpiring",
+            {
+                f'rotator_problems{{kind="credential_expiring",{INSTANCE}}}': counts,
+                f"rotator_management_key_expiry_timestamp_seconds{{{INSTANCE}}}": flat(key_expiry),
+            },
+            35, 34, {**LABELS, "kind": "credential_expiring"},
+        )
+        for counts, key_expiry in [("0x19 1x60", 0), ("0x19 1x60", 15 * DAYS), ("1x19 2x60", DAYS)]
+    ),
+    Case(
+        "RotatorNotificationsFailing",
+        {f'rotator_problems{{kind="notifications_undelivered",{INSTANCE}}}': "1x60"},
+        15, 14, {**LABELS, "kind": "notifications_undelivered"},
+    ),
     Case("RotatorDeadLoop", {f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}": flat(60)}, 8, 5),
     Case("RotatorDeadLoop", {f"rotator_workers_wedged{{{INSTANCE}}}": "0x10 1x6000"}, 14, 12),
     Case(
@@ -247,6 +268,14 @@ def test_no_alert_fires_when_nothing_is_wrong(name: str, tmp_path: Path) -> None
         run_promtool(find_program("promtool"), tmp_path, [test_of({**UP, **QUIET[name]}, checks)])
         == ""
     )
+
+
+def test_no_installation_is_missing_if_its_pod_was_replaced_or_all_are_absent(tmp_path):
+    gone = {PRODUCTION_POD: "1x10 stale"}
+    replaced = {**UP, **gone, PRODUCTION_POD.replace("old", "new"): "_x13 1x60"}
+    checks = [check("RotatorInstallationMissing", minute, []) for minute in range(30)]
+    tests = [test_of(gone, checks), test_of(replaced, checks)]
+    assert run_promtool(find_program("promtool"), tmp_path, tests) == ""
 
 
 def test_promtool_reports_a_wrong_expectation(tmp_path: Path) -> None:

@@ -249,6 +249,24 @@ def test_a_rejected_request_does_not_repeat_an_open_alert(stand, sent, problem, 
     assert "\n".join(sent).count(problem) == 1, sent
 
 
+def test_the_first_ping_follows_the_first_complete_check_for_alerts(stand, monkeypatch):
+    stand.write(more=NOTIFY + 'ping = { env = "SWITCH" }\n')
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        run_and_notify(daemon, Job.LIVENESS)
+        state = daemon.state
+        loop = NotificationLoop(state, Notifier(list), timedelta(days=1), pytest.fail)
+        monkeypatch.setattr(loop._thread, "start", lambda: None)
+        loop.start()
+        assert not daemon._ping._is_due()
+        with monkeypatch.context() as before_connecting:
+            before_connecting.setattr(state, "context", None)
+            loop.send()
+        assert (daemon._ping._is_due(), loop._choose_wait_seconds()) == (False, 60)
+        loop.send()
+        assert (daemon._ping._is_due(), loop._choose_wait_seconds()) == (True, 86400)
+
+
 def test_check_reports_a_missing_engine_once(stand):
     state = stand.config().vault.state
     stand.path.write_text(stand.path.read_text().replace(f'"{state}"', '"missing/rotator"'))

@@ -11,6 +11,8 @@ import pytest
 
 from docs.tables import load_alert_rules
 from rotator.config.schema import MAX_HEARTBEAT_INTERVAL
+from rotator.core.model.account_problems import ProblemKind
+from rotator.core.model.own_problems import OwnProblemKind
 from rotator.web.metrics import METRIC_DEFINITIONS
 from tests.support.paths import ROOT
 
@@ -22,6 +24,27 @@ THERE = {metric.name for metric in METRIC_DEFINITIONS} | {
     "process_cpu_seconds_total",
 }
 
+OWN_METRICS = {
+    OwnProblemKind.AUDIT_UNWRITABLE: "rotator_audit_failing",
+    OwnProblemKind.CONFIG_NOT_IN_FORCE: "rotator_config_reload_failing",
+    ProblemKind.MANAGEMENT_KEY_REJECTED: "rotator_management_key_refused",
+    ProblemKind.CREDITS_EXHAUSTED: "rotator_account_credit_ended",
+    ProblemKind.CREDITS_LOW: "rotator_account_credit_end_timestamp_seconds",
+}
+"""The kinds of problems whose rule reads another metric than `rotator_problems`."""
+
+EXEMPTIONS = {
+    ProblemKind.RULE_FAILED: "It affects no target, and the next pass retries it.",
+    ProblemKind.KEY_DISABLED: "The rule for unmanaged keys has done what it was configured to do.",
+    ProblemKind.KEY_AT_LIMIT: "An unmanaged key may stay at its limit on purpose.",
+    ProblemKind.KEY_NEARLY_SPENT: "An unmanaged key may stay near its limit on purpose.",
+    ProblemKind.KEY_THRESHOLD: "Ordinary spending crosses the thresholds in every period.",
+    ProblemKind.UNUSUAL_SPENDING: "The spending may be legitimate, and no fix then ends the alert.",
+    ProblemKind.LIMIT_NOT_ENFORCED: "The key is exempt on purpose, and its rotation ends that.",
+    ProblemKind.RULE_CHANGES: "It reports completed work.",
+}
+"""The kinds of problems that are only notified, and why they have no rule."""
+
 
 def entries() -> dict[str, str]:
     """The runbook's entries by heading."""
@@ -31,6 +54,13 @@ def entries() -> dict[str, str]:
 
 def test_every_alert_has_an_entry_in_the_runbook_and_every_entry_an_alert() -> None:
     assert [rule["alert"] for rule in load_alert_rules()] == list(entries())
+
+
+@pytest.mark.parametrize("kind", [*OwnProblemKind, *ProblemKind])
+def test_every_kind_of_problem_has_either_a_rule_or_an_exemption(kind):
+    series = OWN_METRICS.get(kind, f'rotator_problems{{kind="{kind.name.lower()}"}}')
+    has_rule = any(series in rule["expr"] for rule in load_alert_rules())
+    assert has_rule != (kind in EXEMPTIONS)
 
 
 def test_every_entry_gives_the_impact_and_the_fix() -> None:

@@ -26,6 +26,7 @@ ROWS = {
     ],
     OwnProblemKind.AUDIT_UNWRITABLE: [({"audit_attempt": Attempt(0, CAUSE)}, "audit trail")],
     OwnProblemKind.CONFIG_NOT_IN_FORCE: [({"reload_error": CAUSE}, "reload failed")],
+    OwnProblemKind.NOTIFICATIONS_UNDELIVERED: [({"has_undelivered_alerts": True}, "delivered")],
 }
 """For each of rotator's own kinds: the states that have it, each with its systemd status."""
 
@@ -52,7 +53,7 @@ def test_each_of_rotators_own_problems_is_in_every_view(kind):
     for state, expected_status in ROWS[kind]:
         counts, page, status = view(**state)
         assert counts == {kind.name: 1}
-        assert CAUSE in page
+        assert ("notify test" if "has_undelivered_alerts" in state else CAUSE) in page
         assert expected_status in status
 
 
