@@ -12,7 +12,7 @@ import socket
 import ssl
 from dataclasses import dataclass
 
-from rotator.errors import Problem
+from rotator.errors import Problem, iter_causes
 from rotator.network.connector import ResolutionTimeoutError
 
 _UNTRUSTED_CA_CODES = {18, 19, 20, 21}
@@ -86,8 +86,7 @@ def describe_network_error(
     """
     message = f"{endpoint}: the connection closed without a complete HTTP response"
     advice = "check the address and this machine's network"
-    cause: BaseException | None = error
-    while cause is not None:
+    for cause in iter_causes(error):
         if isinstance(cause, ssl.SSLCertVerificationError):
             message = f"{endpoint}: certificate verification failed: {cause.verify_message}"
             advice = _RENEW_ADVICE
@@ -120,7 +119,6 @@ def describe_network_error(
                 advice = settings.log_in
         elif "Timeout" in type(cause).__name__:  # each library has its own
             message = f"{endpoint} did not respond within {timeout_seconds:.3g} s"
-        cause = cause.__cause__ or cause.__context__
     return Problem(message, advice)
 
 

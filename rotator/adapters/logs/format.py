@@ -17,7 +17,7 @@ import structlog
 from structlog.contextvars import bound_contextvars as log_context
 from structlog.typing import EventDict, WrappedLogger
 
-from rotator.errors import RotatorError
+from rotator.errors import RotatorError, iter_causes
 from rotator.redaction import MASK, escape_control_characters, redact
 
 __all__ = ["create_formatter", "log_context"]
@@ -65,12 +65,12 @@ def _extract_error_fields(_: WrappedLogger, __: str, event: EventDict) -> EventD
     """
     fields: dict[str, object] = {}
     for error in (*(event.get("positional_args") or ()), *(event.get("exc_info") or ())):
-        cause: object = error
-        while isinstance(cause, RotatorError):
+        for cause in iter_causes(error):
+            if not isinstance(cause, RotatorError):
+                break
             for name in _ERROR_FIELDS:
                 if (value := getattr(cause, name, None)) is not None:
                     fields.setdefault(name, value)
-            cause = cause.__cause__ or cause.__context__
     return {**event, "error_fields": fields}
 
 

@@ -29,6 +29,7 @@ from hypothesis import strategies as st
 
 from rotator.adapters.logs import NOISY_LOGGERS, configure_logging
 from rotator.adapters.logs.format import log_context
+from rotator.errors import RotatorError, TransientError
 from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.secret import Secret
 
@@ -466,3 +467,13 @@ def test_a_text_only_stream_is_supported() -> None:
     configure_logging("info", "json", out)
     log.info("hello")
     assert json.loads(out.getvalue())["event"] == "hello"
+
+
+def test_an_error_whose_causes_form_a_cycle_is_logged() -> None:
+    error = RotatorError("rotation failed")
+    error.__cause__ = TransientError("vault", "read", "no response")
+    error.__cause__.__cause__ = error
+    out = io.StringIO()
+    configure_logging("info", "json", out)
+    log.error("%s", error, exc_info=error)
+    assert json.loads(out.getvalue())["service"] == "vault"
