@@ -134,7 +134,7 @@ def _log_step(intent: Event, key_hash: str | None, deletes_at: datetime | None) 
     subject = f"target {intent.target}" if intent.target else "account"
     message = f"{intent.log_message} {short_hash(key_hash or '')}"
     fields = build_step_fields(intent, key_hash)
-    if isinstance(intent, KeyCreate) and intent.target:
+    if isinstance(intent, KeyCreate):
         cause = _CREATION_CAUSES.get(intent.reason, "to replace the served key")
         message += f" {cause} (`{intent.reason}`)"
     elif isinstance(intent, SecretPublish):
