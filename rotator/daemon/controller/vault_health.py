@@ -49,7 +49,7 @@ class VaultOutageDetector:
             return
         with self._lock:
             if self._state.outage is None and (cause := self._probe_outage_cause()) is not None:
-                self._logged_kinds = {"", classify_outage(cause)}
+                self._logged_kinds = {"", _classify_for_log(cause)}
                 self._state.outage = Outage(self._state.clock.now(), str(cause), error=cause)
                 self._log_cause("%s is unavailable, pausing all work: %s", cause)
             error.already_logged = self._state.outage is not None
@@ -65,7 +65,7 @@ class VaultOutageDetector:
             return False
         if (cause := self._probe_outage_cause()) is not None:
             self._state.outage = replace(outage, cause=str(cause), error=cause)
-            if (kind := classify_outage(cause)) not in self._logged_kinds:
+            if (kind := _classify_for_log(cause)) not in self._logged_kinds:
                 self._logged_kinds.add(kind)
                 self._log_cause("%s is still unavailable: %s", cause)
             return False
@@ -94,3 +94,9 @@ class VaultOutageDetector:
         except ServiceError:
             return None  # any other error is a response, so Vault is available
         return None
+
+
+def _classify_for_log(cause: ServiceError) -> str:
+    """Like `classify_outage`, but a refused connection and an untrusted certificate differ."""
+    kind = classify_outage(cause)
+    return cause.advice if kind == "unreachable" else kind

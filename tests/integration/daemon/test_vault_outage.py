@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import errno
+import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import timedelta
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,10 +16,12 @@ from rotator.adapters.logs import is_not_already_logged
 from rotator.adapters.notify import Notifier
 from rotator.core.model.alerts import AlertSet, find_new_alerts, mark_alerts_sent
 from rotator.daemon import notifications
+from rotator.daemon.controller.vault_health import VaultOutageDetector
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import NotificationLoop
 from rotator.engine.resync import resync
-from rotator.errors import OutcomeUnknownError
+from rotator.errors import OutcomeUnknownError, TransientError
+from rotator.network.failures import describe_network_error
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
@@ -105,6 +111,23 @@ def test_a_cause_that_needs_another_action_is_logged_and_notified_once(stand, re
     assert sealed.count("is sealed") == rejected.count("rejects the token") == 1
     records = [record for record in caplog.records if record.name.endswith("vault_health")]
     assert [record.json_fields["reason"] for record in records] == ["unavailable", "unauthorised"]
+
+
+def test_a_vault_that_returns_with_an_untrusted_certificate_is_logged_once(caplog):
+    untrusted = ssl.SSLCertVerificationError()
+    untrusted.verify_code = 20
+    untrusted.verify_message = "unknown issuer"
+    errors = [
+        TransientError("vault", "read", *describe_network_error(cause, 1, "vault.example"))
+        for cause in (OSError(errno.ECONNREFUSED, ""), TimeoutError(), untrusted) * 2
+    ]
+    state = SimpleNamespace(outage=None, clock=ShiftedClock(), store_title="Vault")
+    detector = VaultOutageDetector(state, Mock(side_effect=errors))
+    detector.handle_failure(errors[0])
+    assert not any(detector.check_recovery() for _ in errors[1:])
+    first, second = caplog.messages
+    assert "connection refused" in first
+    assert "certificate verification failed" in second
 
 
 def test_an_outage_that_begins_with_a_write_is_logged_once(stand: Stand) -> None:
