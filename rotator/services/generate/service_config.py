@@ -184,6 +184,13 @@ def _list_steps(original: Config, adapted: Config) -> Iterator[str]:
         if source != before.get(path) and (path in before or path not in _RENEWED_SECRETS):
             origin = f" (until now: {before[path]})" if path in before else ""
             yield f"provide {format_setting(path)} as {source}{origin}"
+    auth = adapted.vault.auth if adapted.vault is not None else None
+    if isinstance(auth, AppRoleAuth) and auth.wrapped:
+        yield (
+            "vault.auth.wrapped is kept, but a wrapped secret ID works only once: provide a new one "
+            "before every start of the service, including automatic restarts, or remove `wrapped` "
+            "and provide an ordinary secret ID"
+        )
     if original.backend.directories != adapted.backend.directories:
         yield (
             f"the service expects the store in {STATE_DIRECTORY}: unless you have moved it, run "

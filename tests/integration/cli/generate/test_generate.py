@@ -222,6 +222,15 @@ def test_kubernetes_keeps_an_approle_login_and_prints_the_alternative(config: Pa
     assert tomllib.loads(setting)["auth"] == from_token["vault"]["auth"]
 
 
+def test_a_wrapped_secret_id_is_kept_with_a_warning(config: Path) -> None:
+    plain = generate(config, "service-config")
+    assert "vault.auth.wrapped" not in plain.stderr
+    config.write_text(plain.stdout.replace('"approle"', '"approle", wrapped = true'))
+    result = generate(config, "service-config")
+    assert tomllib.loads(result.stdout)["vault"]["auth"]["wrapped"] is True
+    assert "vault.auth.wrapped is kept, but a wrapped secret ID works only once" in result.stderr
+
+
 def test_the_embedded_store_must_move_and_is_refused_on_kubernetes(config: Path) -> None:
     config.write_text(CONFIG.replace("BACKEND", STORE))
     result = generate(config, "service-config")
