@@ -466,6 +466,9 @@ def create_runtime(
         ),
         ManagementKeyProvider(config.openrouter.management_key, resolver, rate_limiter, clock),
         clock,
+        on_call=lambda has_response: fleet.reachability.record_call(
+            clock.now(), has_response=has_response
+        ),
     )
     notifier = _build_notifier(config, resolver)
     return Runtime(

@@ -128,6 +128,11 @@ class RequestContext:
     required_route: str = ""
 
 
+def is_from_openrouter(result: RequestResult) -> bool:
+    """Return whether OpenRouter itself has responded. A proxy's error page does not count."""
+    return result.error is not None or (result.status is not None and result.status < 300)
+
+
 def is_known_no_op(result: RequestResult) -> bool:
     """Return whether a request certainly had no effect: it was not sent, or got a complete 4xx.
 

@@ -32,6 +32,7 @@ from rotator.engine.fleet.trackers import (
     InheritanceWarnings,
     InterruptedClaims,
     LimitHistory,
+    ReachabilityTracker,
 )
 
 
@@ -61,6 +62,7 @@ class Fleet:
     account_type: AccountTypeCache = field(default_factory=AccountTypeCache)
     interrupted_claims: InterruptedClaims = field(default_factory=InterruptedClaims, kw_only=True)
     restarts: RestartHistory = field(default_factory=RestartHistory, kw_only=True)
+    reachability: ReachabilityTracker = field(default_factory=ReachabilityTracker, kw_only=True)
 
     @classmethod
     def for_targets(cls, targets: Iterable[Target], *, complete: bool = True) -> Fleet:

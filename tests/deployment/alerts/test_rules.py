@@ -295,6 +295,7 @@ def test_the_first_tile_says_whether_each_job_has_a_daemon_that_can_work(tmp_pat
         ({**sealed, 'rotator_ready{job="rotator",instance="b"}': "1x10"}, 1),
         ({**ready, 'up{job="other",instance="b"}': "0x10"}, 0),
         ({**ready, f"rotator_management_key_refused{{{INSTANCE}}}": "1x10"}, 0),
+        ({**ready, f"rotator_openrouter_unreachable{{{INSTANCE}}}": "1x10"}, 0),
         ({**ready, f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}": "60x10"}, 0),
     ]
     tests = []
