@@ -19,6 +19,7 @@ from rotator.core.model.alerts import (
     name_finding_alert,
 )
 from rotator.core.model.health import Health
+from rotator.core.model.incidents import build_incident_alerts
 from rotator.core.model.liveness import advise_on_rejected_reload
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.lost_limit import build_lost_limit_alerts
@@ -27,6 +28,7 @@ from rotator.core.rules.unused_key import build_unused_key_alerts
 from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.byok import build_byok_alerts
 from rotator.core.spending.thresholds import build_limit_alert
+from rotator.core.target import AccessState
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import UNREADABLE_SUFFIX
 from rotator.engine.reconcile import ReconcileReport
@@ -127,19 +129,25 @@ def collect_target_alerts(
             )
         )
         ranks = {}
+        unchecked = _list_unchecked(snapshot)
         if snapshot is not None:
+            spending = build_byok_alerts(snapshot)
+            ranks = dict.fromkeys(spending.values(), (AlertSeverity.OVERSPENDING, 0.0))
             if limit_alert := build_limit_alert(snapshot):
                 alert_name, text, severity = limit_alert
-                alerts[alert_name] = text
+                spending[alert_name] = text
                 ranks[text] = (severity, 0.0)
-            byok_alerts = build_byok_alerts(snapshot)
-            ranks |= dict.fromkeys(byok_alerts.values(), (AlertSeverity.OVERSPENDING, 0.0))
-            alerts |= byok_alerts | build_lost_limit_alerts(snapshot)
+            if snapshot.access is AccessState.ENDED:
+                # If these counted as resolved, a 0.11.0 replica would send them at every poll.
+                unchecked += tuple(spending)
+            else:
+                alerts |= spending
+            alerts |= build_lost_limit_alerts(snapshot)
             alerts |= build_unused_key_alerts(snapshot)
         # A reconcile that failed early has not checked everything. The early time resolves nothing.
         is_complete = plan is not None and plan.has_complete_findings
         observed_at = report.finished_at if is_complete else MIN_TIMESTAMP
-        yield name, AlertSet(observed_at, alerts, ranks=ranks, unchecked=_list_unchecked(snapshot))
+        yield name, AlertSet(observed_at, alerts, ranks=ranks, unchecked=unchecked)
 
 
 def _list_unchecked(snapshot: Snapshot | None) -> tuple[str, ...]:
@@ -175,10 +183,7 @@ def collect_incident_alerts(context: Context) -> dict[str, AlertSet]:
     incidents = read_incidents(context.ledgers)
     if incidents is None:
         return {}
-    alerts = {
-        incident.alert_name: f"{incident.subject}: {incident.detail}" for incident in incidents
-    }
-    return {f"{GLOBAL_SUBJECT_PREFIX}incidents": AlertSet(now, alerts)}
+    return {f"{GLOBAL_SUBJECT_PREFIX}incidents": build_incident_alerts(incidents, now)}
 
 
 def collect_audit_alerts(context: Context) -> dict[str, AlertSet]:

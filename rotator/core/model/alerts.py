@@ -59,7 +59,8 @@ class AlertSet:
         observed_at: when the subject was observed.
         alerts: each alert's text by its name. The name is stored and identifies the alert, so it
             must stay the same while the problem lasts, even if the text changes.
-        legacy_names: by an alert's name, the different name that 0.3.0 stores for it.
+        legacy_names: by an alert's name, another name under which it counts as sent, such as the
+            name that 0.3.0 stores for it.
         resolved_message: the notification to send when all sent alerts are resolved, or "".
         ranks: by an alert's text, its severity and its position among alerts of that severity.
         unchecked: the names of alerts that the observation can neither raise nor resolve.

@@ -7,12 +7,14 @@ repair. The list is a document of its own, because 0.5.0 rejects a ledger with a
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from rotator.core.model.alerts import AlertSet
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.target import Target
 
@@ -24,6 +26,11 @@ INCIDENT_RETENTION = timedelta(days=3)
 
 MAX_INCIDENTS = 100
 """One mistake can affect thousands of customers. Only the latest incidents are kept."""
+
+_MAX_SIMILAR_ALERTS = 3
+"""If more targets have a similar incident in the same hour, one alert stands for all of them."""
+
+_AMOUNT = re.compile(r"\$[\d,.]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +78,31 @@ def add_incident(incidents: Iterable[Incident], new: Incident) -> tuple[Incident
         if (incident.secret, incident.detail) != (new.secret, new.detail)
     )
     return (*others, new)[-MAX_INCIDENTS:]
+
+
+def build_incident_alerts(incidents: Iterable[Incident], now: datetime) -> AlertSet:
+    """Return the incidents' alerts. Incidents are similar if they differ only in amounts."""
+    groups: dict[str, list[Incident]] = {}
+    for incident in incidents:
+        common = replace(incident, secret="", detail=_AMOUNT.sub("", incident.detail))
+        groups.setdefault(common.alert_name, []).append(incident)
+    alerts: dict[str, str] = {}
+    group_names: dict[str, str] = {}
+    for group_name, group in groups.items():
+        texts = {
+            incident.alert_name: f"{incident.subject}: {incident.detail}" for incident in group
+        }
+        if (count := len({incident.subject for incident in group})) > _MAX_SIMILAR_ALERTS:
+            summary = (
+                f"At least {count} targets have an incident like the following, and "
+                f"`rotator status --all` lists the latest. {texts[group[-1].alert_name]}"
+            )
+            # A later incident counts as sent under the group's name. Each keeps its own name too,
+            # so that none is sent when the group shrinks.
+            texts = dict.fromkeys(texts, summary)
+            group_names |= dict.fromkeys(texts, group_name)
+        alerts |= texts
+    return AlertSet(now, alerts, legacy_names=group_names)
 
 
 def encode_incidents(incidents: Iterable[Incident]) -> dict[str, Any]:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from rotator.core.formatting import format_configured_limit, short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger
-from rotator.core.model.actions import Finding, Plan, RotateKey, UpdateLedger
+from rotator.core.model.actions import Finding, Plan, RotateKey, SetKeyLimit, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.exemptions import EndExemptions
+from rotator.core.spending.restored_limit import check_restored_limit
 from rotator.core.target import AccessState
 
 _RESTART_ADVICE = "Restart any application that still uses that key."
@@ -24,6 +25,8 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
     if snapshot.access is not AccessState.ACTIVE or not snapshot.target.is_configured:
         return None
     match plan.action:
+        case SetKeyLimit():
+            return check_restored_limit(snapshot, plan.action)
         case UpdateLedger(edits.RecordSecretDrift(served=key)) if (
             plan.reason is Reason.PUT_BACK and key is not None and key.has_removal_claim
         ):

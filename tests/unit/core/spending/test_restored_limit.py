@@ -1,0 +1,56 @@
+"""Restoring a configured limit is an incident only if it stops or restarts spending."""
+
+from dataclasses import replace
+
+import pytest
+
+from rotator.core.keys.model import SpendCounters, get_limit_period_end
+from rotator.core.model.actions import SetKeyLimit
+from rotator.core.planner.incidents import find_incident
+from rotator.core.spending.limits import plan_limits
+from rotator.core.target import KeySettings
+from tests.support.samples.builders import MINUTE, NOW, A, B
+from tests.unit.core.spending.builders import key, listing_snapshot
+
+
+def describe(served, old=None, name="app", **options):
+    """Return the incident of the next limit change, or "". The configured limit is $20 a month."""
+    snapshot = listing_snapshot(served, old or key(B, 0, disabled=True), **options)
+    snapshot = replace(snapshot, target=replace(snapshot.target, name=name))
+    plan = plan_limits(snapshot)
+    assert isinstance(plan.action, SetKeyLimit)
+    incident = find_incident(snapshot, plan)
+    return incident.detail if incident else ""
+
+
+@pytest.mark.parametrize(("limit", "shown"), [(100, "$100/month"), (None, "unlimited")])
+def test_a_stop_has_both_amounts_and_the_lasting_change(limit, shown):
+    detail = describe(key(A, 25, limit))
+    assert f"from {shown} to enforce the configured $20/month" in detail
+    assert "`rotator add --name app --limit AMOUNT/month`" in detail
+
+
+def test_a_restart_has_both_amounts_and_the_lasting_stop():
+    assert "from $0 to $20/month" in describe(key(A, 0.01, 0))
+    assert "`key.limit` to 0" in describe(key(A, 5, 0))
+    assert "`rotator customer suspend`" in describe(key(A, 5, 0), name="eu/acme")
+    assert "`rotator retire`" in describe(key(A, 0), key(B, 5, 0))
+
+
+def test_other_lowered_limits_are_no_incident():
+    assert not describe(key(A, 5, 100)), "it can still spend"
+    assert not describe(key(A, 100, 100, limit_remaining=0)), "it had stopped already"
+    assert not describe(key(A, 5), key(B, 15, 15)), "the keys have spent the limit together"
+    assert not describe(key(A, 0, 0), key(B, 25, 100)), "an old key"
+
+
+def test_a_reset_or_a_top_up_is_no_incident():
+    assert not describe(key(A, 5, 5))
+    assert not describe(key(A, 0.009, 0))
+    assert not describe(key(A, 5, 0), now=get_limit_period_end("monthly", NOW) + 5 * MINUTE)
+    idle_this_month = key(A, 0, 0, credits=SpendCounters(total=5, monthly=0))
+    assert not describe(idle_this_month, settings=KeySettings(limit=20.0, limit_reset="never"))
+
+
+def test_a_limit_of_0_that_only_gets_another_period_is_no_incident():
+    assert not describe(key(A, 25, 0, limit_reset="daily"))
