@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from rotator.core.customers.group import CUSTOMER_PLACEHOLDER
-from rotator.core.formatting import format_suggestion
+from rotator.core.formatting import find_closest_match
 from rotator.core.target import Blackout, RotationWindow, SecretRef
 
 WEEKDAY_NAMES = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
@@ -27,6 +27,28 @@ _WEEKDAY_PATTERN = "|".join(WEEKDAY_NAMES)
 _WINDOW_PATTERN = re.compile(
     rf"(daily|(?:{_WEEKDAY_PATTERN})(?:[-,](?:{_WEEKDAY_PATTERN}))*) +([0-9]{{2}}):([0-9]{{2}})-([0-9]{{2}}):([0-9]{{2}})"
 )
+_FULL_NAME_PATTERN = re.compile(
+    r"\b(monday|tuesday|wednesday|thursday|friday|saturday|sunday"
+    r"|january|february|march|april|june|july|august|september|october|november|december)\b",
+    re.IGNORECASE,
+)
+_RANGE_TO_SUNDAY_PATTERN = re.compile(
+    r"\b(mon|tue|wed|thu|fri|sat|[1-6])-(?:sun|0)\b(?=\S*$)", re.IGNORECASE
+)
+"""A range in the last field that ends on Sunday, which cronsim accepts only as day 7."""
+_CRON_SHORTCUTS = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+_CITY_ZONE_PATTERN = re.compile(
+    r"(Africa|America|Asia|Atlantic|Australia|Europe|Indian|Pacific)/(?!(ACT|North|South|West)$)"
+)
+"""The start of a city's time zone. The exceptions are old aliases, such as ``Australia/West``."""
 _DATE_PATTERN = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _WINDOW_HELP = (
     'write a window like "mon-fri 09:00-17:00", "sat,sun 00:00-24:00" or "daily 22:00-04:00"'
@@ -215,18 +237,45 @@ def parse_listen_address(text: str) -> tuple[str, int]:
 
 
 def parse_time_zone(text: str) -> ZoneInfo:
-    """Look up an IANA time zone. The error for an unknown name suggests a similar name."""
+    """Look up an IANA time zone in any letter case. The error may suggest a city's time zone."""
     try:
         return ZoneInfo(text)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
-    suggestion = format_suggestion(text, available_timezones())
-    raise ValueError(f'must be an IANA time zone, as in "Europe/Berlin"; {suggestion}'.rstrip("; "))
+    names = {name.lower(): name for name in sorted(available_timezones())}
+    if text.lower() in names:
+        return ZoneInfo(names[text.lower()])
+    # Similar letters do not mean a similar offset ("CEST" and "EST", "Asia/Mumbai" and
+    # "Asia/Dubai"), so suggest only the city that was named, or a nearly identical name.
+    cities = [lowered for lowered, name in names.items() if _CITY_ZONE_PATTERN.match(name)]
+    typed = text.strip().lower().replace(" ", "_")
+    named = next((city for city in cities if city.endswith(f"/{typed}")), None)
+    closest = named or find_closest_match(typed, cities, cutoff=0.9)
+    suggestion = f'; did you mean "{names[closest]}"?' if closest else ""
+    raise ValueError(f'must be "UTC" or an IANA time zone, as in "Europe/Berlin"{suggestion}')
+
+
+def translate_cron(text: str) -> str:
+    """Translate shortcuts, full names and ranges that end on Sunday into what cronsim accepts.
+
+    An expression that cronsim accepts must stay unchanged, because the ledger stores its text, and
+    a different text counts as a new schedule.
+    """
+    if not text.startswith("@"):
+        return _RANGE_TO_SUNDAY_PATTERN.sub(r"\1-7", _abbreviate_names(text))
+    if text.lower() not in _CRON_SHORTCUTS:
+        raise ValueError(f"must have five fields, or be one of {', '.join(_CRON_SHORTCUTS)}")
+    return _CRON_SHORTCUTS[text.lower()]
+
+
+def _abbreviate_names(text: str) -> str:
+    """Shorten the full names of days and months to three letters."""
+    return _FULL_NAME_PATTERN.sub(lambda name: name[0][:3].lower(), text)
 
 
 def parse_window(text: str) -> RotationWindow:
     """Parse a rotation window such as ``mon-fri 09:00-17:00``. A window may span midnight."""
-    match = _WINDOW_PATTERN.fullmatch(text.strip().lower())
+    match = _WINDOW_PATTERN.fullmatch(_abbreviate_names(text).strip().lower())
     if not match:
         raise ValueError(_WINDOW_HELP)
     days, *numbers = match.groups()

@@ -113,6 +113,13 @@ def _parse_positive_duration(value: str) -> timedelta:
     return duration
 
 
+def parse_rotation_period(value: str) -> timedelta:
+    """Parse `every`, which is a positive duration."""
+    if value.lower() == "never":
+        raise ValueError('must be a duration; to rotate only on request, write "36500d"')
+    return _parse_positive_duration(value)
+
+
 def parse_key_lifetime(value: str) -> timedelta:
     """Parse `expires_in`: a positive duration, or ``"never"``, which becomes `NO_EXPIRY`."""
     return NO_EXPIRY if value == NEVER_RESETS else _parse_positive_duration(value)
@@ -177,12 +184,12 @@ def _parse_audit_path(value: str) -> Path | None:
 
 
 def normalize_cron(value: str) -> str:
-    """Return a cron expression with whitespace collapsed. Checks its length, but not its syntax."""
+    """Return a cron expression in the form that is stored. Checks its length, but not its fields."""
     if len(value) > _MAX_CRON_CHARS:
         raise ValueError(
             f"must have at most {_MAX_CRON_CHARS} characters; write */5 instead of a long list"
         )
-    return " ".join(value.split())
+    return parsers.translate_cron(" ".join(value.split()))
 
 
 Duration = Annotated[timedelta, string_validator(_parse_duration_setting, "1h30m")]

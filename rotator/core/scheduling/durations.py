@@ -28,7 +28,10 @@ _MICROSECONDS_PER_UNIT = {
 }
 _UNIT_ORDER = list(_MICROSECONDS_PER_UNIT)
 _COMPONENT_REGEX = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,12})?)(ms|[smhdw])")
-_SPELLED_UNIT_REGEX = re.compile(r"(?<=[0-9]) ?(second|minute|hour|day|week)s?(?: (?=[0-9])|\Z)")
+_SPELLED_UNIT_REGEX = re.compile(
+    r"(?<=[0-9 ])(second|minute|hour|day|week)s?(?![a-z])", re.IGNORECASE
+)
+_INNER_SPACE_REGEX = re.compile(r"(?<=[0-9]) +(?=[a-z])|(?<=[a-z]) +(?=[0-9])")
 
 
 class DurationSyntaxError(ValueError):
@@ -36,15 +39,16 @@ class DurationSyntaxError(ValueError):
 
 
 def parse_duration(text: str) -> timedelta:
-    """Parse a duration such as ``90s``, ``1.5h``, ``1h30m`` or ``30 days``.
+    """Parse a duration such as ``90s``, ``1.5h``, ``1h30m``, ``1d 12h`` or ``30 days``.
 
     Each unit may appear once, in descending order. ``0s`` is valid. A sign and a number without a
-    unit are invalid, and so is a space except around a unit that is spelled out.
+    unit are invalid, and so is a short unit in upper case, because ``1M`` could mean a month.
 
     Raises:
         ValueError: the text is not a valid duration. The message describes the expected form.
     """
-    text = _SPELLED_UNIT_REGEX.sub(lambda unit: unit[1][0], text)
+    text = _SPELLED_UNIT_REGEX.sub(lambda unit: unit[1][0].lower(), text)
+    text = _INNER_SPACE_REGEX.sub("", text)
     parts = list(_COMPONENT_REGEX.finditer(text))
     if not parts or "".join(part.group() for part in parts) != text:
         raise DurationSyntaxError(f"a duration is {DURATION_SYNTAX}")

@@ -21,15 +21,20 @@ ACCEPTED = {
     "1w2d3h4m5s6ms": timedelta(weeks=1, days=2, hours=3, minutes=4, seconds=5, milliseconds=6),
     "30d": timedelta(days=30),
     "30 days": timedelta(days=30),
+    "30 Days": timedelta(days=30),
+    "30 d": timedelta(days=30),
+    "5 ms": timedelta(milliseconds=5),
+    "1d 12h": timedelta(hours=36),
+    "1 MINUTE 5 s": timedelta(seconds=65),
     "1week": timedelta(days=7),
     "1 hour 30 minutes": timedelta(minutes=90),
     "36500d": MAX_DURATION,
 }
 
 REJECTED = [
-    "", " ", "5", "-5s", "+5s", "5 s", " 5s", "5s ", "5S", "5min", "1y", "1mo", "s", ".5s", "5.s",
-    "1e3s", "1,5h", "1h 30m", "30m1h", "1h1h", "0.0001ms", "36501d", "999999999999w", "٣s", "1h\n",
-    "1 month", "days", "5 minutess", "1 day 2", "1 day 1 week",
+    "", " ", "5", "-5s", "+5s", "1M", " 5s", "5s ", "5S", "5min", "1y", "1mo", "s", ".5s", "5.s",
+    "1e3s", "1,5h", "1 2h", "30m1h", "1h1h", "0.0001ms", "36501d", "999999999999w", "٣s", "1h\n",
+    "1 month", "days", "5 minutess", "1 day 2", "1 day 1 week", "1 M", "1 m s", "1 minute s",
 ]  # fmt: skip
 
 
