@@ -7,11 +7,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from rotator.config.load import MAX_CONFIG_BYTES, TABLE_MODELS, Config, parse
+from rotator.core.formatting import find_closest_match
 from rotator.errors import ConfigurationError
 from rotator.regular_files import read_regular_file
 
 _SKIPPED_TABLES = frozenset({"target", "group", "policy", "hook"})
 _HEADER_PATTERN = re.compile(rb"""\s*\[+\s*["']?(\w+)""")
+_DAMAGED_HEADER_PATTERN = re.compile(rb"""[^\w#"']*+([\w ]{1,20}+)[^=#]*+(#.*)?""")
+"""A line that is neither a setting, a comment nor a quoted element of an array."""
 
 
 def salvage_for_notification(path: Path) -> Config | None:
@@ -38,6 +41,17 @@ def _remove_skipped_tables(content: bytes) -> bytes:
         header = _HEADER_PATTERN.match(line)
         if header is not None and (table := header[1].decode()) in TABLE_MODELS:
             is_skipping = table in _SKIPPED_TABLES
+        elif _resembles_kept_header(line):
+            is_skipping = (
+                False  # let the parse fail, or defaults would replace the table's settings
+            )
         if not is_skipping:
             kept.append(line)
     return b"".join(kept)
+
+
+def _resembles_kept_header(line: bytes) -> bool:
+    """Return whether a line such as ``audit]`` was meant to begin a table that must be kept."""
+    header = _DAMAGED_HEADER_PATTERN.fullmatch(line.strip())
+    name = header[1].decode().strip().lower() if header else ""
+    return find_closest_match(name, TABLE_MODELS.keys() - _SKIPPED_TABLES, cutoff=0.8) is not None
