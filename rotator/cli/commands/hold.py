@@ -51,7 +51,8 @@ def hold(
 
     While a target is on hold, rotator does not rotate its key on schedule, and does not disable or
     delete its old keys. It retries a failed hook only if the application's key is revoked. You can
-    still run `rotator rotate NAME` and `rotator deliver NAME`.
+    still run `rotator rotate NAME` and `rotator deliver NAME`. A key that expires is not renewed
+    either, so the target needs attention when that renewal is due.
 
     The hold lasts until you run `rotator release NAME`, or until the day given with --until. If a
     change to the target is in progress, the command waits for it to finish.

@@ -30,7 +30,6 @@ from rotator.core.ledger.model import Claim, FailureRecord, ServedKey
 from rotator.core.model.actions import Plan
 from rotator.core.planner.status import RetiringKeyStatus, ServedKeyUse, TargetStatus
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain_activity import is_use_after
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.target import NO_EXPIRY, KeySettings
 
@@ -75,7 +74,8 @@ def print_details(
         echo(f"  {title:<9} {text}", indent=12)
     other_entries = (entry for entry in recent_entries if not _repeats_failure(status, entry))
     for index, entry in enumerate(other_entries):
-        echo(f"  {'' if index else 'recent':<9} {format_entry(entry, now)}", indent=12)
+        line = format_entry(entry, now, zone=status.target.policy.timezone)
+        echo(f"  {'' if index else 'recent':<9} {line}", indent=12)
 
 
 def _repeats_failure(status: TargetStatus, entry: HistoryEntry) -> bool:
@@ -230,10 +230,16 @@ def _format_retirement(status: TargetStatus, retiring: RetiringKeyStatus, now: d
     last_use = " No use is recorded." if key.disabled_at is None else ""  # not polled any more
     if key.last_used_at is not None:
         last_use = f" Last used {format_time_ago(key.last_used_at, now)}"
-        is_in_use = is_use_after(key.last_used_at, key.since) and key.disabled_at is None
-        last_use += ": an application still uses it, and must reload its key." if is_in_use else "."
+        reload = ": an application still uses it, and must reload its key."
+        last_use += reload if retiring.is_in_use else "."
+    reasons = {finding.reason for finding in status.findings if finding.key == key.hash}
+    explanation = _explain(progress.why)
+    if Reason.NOT_SWITCHED in reasons and not retiring.is_in_use:
+        last_use += " An application that still has this key must reload its key."
+    elif retiring.awaits_successor:
+        explanation = " The old key is idle, but stays enabled until a newer key has spent."
     stage = progress.stage.label if is_terminal() else progress.stage.piped_label
-    return f"{stage}{until}.{_explain(progress.why)}{last_use}"
+    return f"{stage}{until}.{explanation}{last_use}"
 
 
 def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:

@@ -116,6 +116,7 @@ from rotator.core.rules.conditions import (
     check_rotation_backoff,
     check_target_held,
     compute_blocker_expiry,
+    compute_renewal_wake_time,
 )
 from rotator.core.rules.delivery_retries import has_failed_delivery
 from rotator.core.rules.desired_state import is_compromised
@@ -473,9 +474,10 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
         return _plan_not_due(snapshot, due.at if due is not None else None)
     if blocker := _find_rotation_blocker(snapshot, reason):
         findings = _merge_findings((blocker,), _collect_standing_findings(snapshot))
-        return Plan(
-            blocker.reason, findings=findings, wake_at=compute_blocker_expiry(snapshot, blocker)
-        )
+        wake_at = compute_blocker_expiry(snapshot, blocker)
+        if blocker.reason is Reason.HELD and (renewal := compute_renewal_wake_time(snapshot)):
+            wake_at = min(renewal, wake_at or renewal)  # From then on, the hold may need attention.
+        return Plan(blocker.reason, findings=findings, wake_at=wake_at)
     is_unusable = replace_reason is not None or reason is Reason.PUT_BACK_COMPROMISED
     if is_unusable and not is_requested and (rollback := _plan_auto_rollback(snapshot)):
         return replace(rollback, reason=reason)

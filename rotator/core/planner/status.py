@@ -20,7 +20,11 @@ from rotator.core.planner.delivery import compute_delivery_retry_time
 from rotator.core.planner.retirement import check_retiring_key
 from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.reasons import REJECTING_STATES, SEVERITY_BY_STATE, Reason, Severity, TargetState
-from rotator.core.rules.conditions import check_foreign_value, check_key_served_twice
+from rotator.core.rules.conditions import (
+    check_foreign_value,
+    check_key_served_twice,
+    check_renewal_held,
+)
 from rotator.core.rules.deadline import add_deadline_findings
 from rotator.core.rules.delivery_retries import (
     check_delivery_retries,
@@ -35,12 +39,14 @@ from rotator.core.rules.drain import (
     RetirementStage,
     compute_stage_with_peers,
     get_retirement_policy,
+    is_drained,
 )
+from rotator.core.rules.drain_activity import is_use_after
 from rotator.core.rules.known_files import check_files
 from rotator.core.rules.not_switched import check_not_switched
 from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.spending_readings import apply_reading
-from rotator.core.rules.switching import has_new_key_spent
+from rotator.core.rules.switching import has_new_key_spent, is_awaiting_switch
 from rotator.core.rules.unused_key import check_unused_key
 from rotator.core.spending.byok import check_byok_over_limit
 from rotator.core.spending.exemptions import describe_exemption
@@ -66,11 +72,15 @@ class RetiringKeyStatus:
         key: its ledger record, with the latest observed use.
         progress: its stage, and when its next step is due.
         grace_ends_at: when its grace period ends or ended.
+        is_in_use: whether it was used after its replacement, and within `quiet_for`.
+        awaits_successor: whether it counts as unused, but stays enabled until a newer key spends.
     """
 
     key: RetiringKey
     progress: RetirementProgress
     grace_ends_at: datetime
+    is_in_use: bool = False
+    awaits_successor: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -363,7 +373,7 @@ def _collect_observed_findings(
             yield not_switched
     yield from check_files(snapshot)
     yield from filter(None, (check_detached_hooks(snapshot), check_unused_key(snapshot)))
-    yield from filter(None, [check_delivery_retries(snapshot)])
+    yield from filter(None, (check_delivery_retries(snapshot), check_renewal_held(snapshot)))
 
 
 def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
@@ -403,14 +413,24 @@ def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
 def _build_retiring_status(snapshot: Snapshot, entry: RetiringKey) -> RetiringKeyStatus:
     """Return a retiring key's status, allowing for peer ledgers and its latest observed use."""
     progress = compute_stage_with_peers(snapshot, entry)
-    grace_ends = entry.since + get_retirement_policy(snapshot).grace
+    policy = get_retirement_policy(snapshot)
+    now = snapshot.earliest_now
+    grace_ends = entry.since + policy.grace
     if progress.stage is RetirementStage.GRACE and progress.until is not None:
         grace_ends = progress.until  # a peer's grace period for the same key may end later
     key = snapshot.find_key(entry.hash)  # usually newer than the reading in the ledger
+    is_idle = key is not None and now >= grace_ends and is_drained(entry, key, policy, now)
     if key is not None:
-        updated = apply_reading(entry, key, get_retirement_policy(snapshot), snapshot.latest_now)
+        updated = apply_reading(entry, key, policy, snapshot.latest_now)
         entry = replace(entry, last_used_at=updated.last_used_at)
-    return RetiringKeyStatus(entry, progress, grace_ends)
+    used_at = entry.last_used_at if entry.disabled_at is None else None
+    is_in_use = used_at and is_use_after(used_at, entry.since) and now - used_at < policy.quiet_for
+    awaits_successor = (
+        is_idle
+        and snapshot.is_key_valid(entry.hash)
+        and is_awaiting_switch(snapshot, entry, policy)
+    )
+    return RetiringKeyStatus(entry, progress, grace_ends, bool(is_in_use), awaits_successor)
 
 
 def _get_effective_limit(snapshot: Snapshot) -> KeyLimit | None:

@@ -25,7 +25,10 @@ from rotator.core.rules.attachment_inheritance import (
     has_guardrail_changed,
 )
 from rotator.core.rules.desired_state import is_compromised
-from rotator.core.target import Target
+from rotator.core.target import AccessState, Target
+
+_RENEWAL_MARGIN = timedelta(days=1)
+"""How long before the served key's expiry a hold must end, so that a daily run can renew the key."""
 
 
 def check_ledger_unusable(observed_ledger: ObservedLedger) -> Finding | None:
@@ -108,6 +111,27 @@ def check_target_held(snapshot: Snapshot) -> Finding | None:
     until = f" until {hold.until:%Y-%m-%d %H:%M} UTC" if hold.until is not None else ""
     release_hint = f"run `rotator release {snapshot.target.name}` to end the hold"
     return Finding(hold.reason, f"By {hold.by}{until}: {hold.why} ({release_hint}).")
+
+
+def check_renewal_held(snapshot: Snapshot) -> Finding | None:
+    """Return a finding if a hold blocks a due renewal, and may last until the key expires."""
+    hold = snapshot.hold
+    served = snapshot.served
+    target = snapshot.target
+    if hold is None or hold.reason is not Reason.HELD or served is None or not served.expires_at:
+        return None
+    if snapshot.access is not AccessState.ACTIVE or not target.is_configured:
+        return None
+    renewal_time = compute_renewal_time(target, served.minted_at, served.expires_at)
+    if renewal_time is None or not renewal_time <= snapshot.vault_now < served.expires_at:
+        return None
+    if hold.until is not None and hold.until <= served.expires_at - _RENEWAL_MARGIN:
+        return None
+    detail = (
+        f"The key expires at {served.expires_at:%Y-%m-%d %H:%M} UTC. Run `rotator release "
+        f"{target.name}` to end the hold, or `rotator rotate {target.name}` to replace only the key."
+    )
+    return Finding(Reason.RENEWAL_HELD, detail, served.hash)
 
 
 def check_field_contested(snapshot: Snapshot) -> Finding | None:
@@ -243,13 +267,19 @@ def compute_blocker_expiry(snapshot: Snapshot, blocker: Finding) -> datetime | N
     """Return the local time at which a finding stops blocking, or None if it has no set end."""
     failure = snapshot.ledger.failure
     hold = snapshot.hold
-    served = snapshot.served
     if blocker.reason is Reason.BACKING_OFF and failure is not None:
         return _get_next_retry_time(snapshot, failure)
     if blocker.reason is Reason.HELD and hold is not None and hold.until is not None:
         return snapshot.now + (hold.until - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
-    if blocker.reason in _ROUTINE_BLOCKERS and served is not None:
+    if blocker.reason in _ROUTINE_BLOCKERS:
         # None of these findings blocks the replacement of a key that is about to expire.
+        return compute_renewal_wake_time(snapshot)
+    return None
+
+
+def compute_renewal_wake_time(snapshot: Snapshot) -> datetime | None:
+    """Return the local time at which the served key's renewal becomes due, if that lies ahead."""
+    if (served := snapshot.served) is not None:
         renewal_time = compute_renewal_time(snapshot.target, served.minted_at, served.expires_at)
         if renewal_time is not None and renewal_time > snapshot.vault_now:
             return snapshot.now + (renewal_time - snapshot.vault_now) + VAULT_CLOCK_RESOLUTION

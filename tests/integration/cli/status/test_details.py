@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
@@ -47,6 +47,43 @@ def test_use_of_an_old_key_is_reported_during_the_grace_period(
     stand.times.shift = timedelta(minutes=1)
     stand.sandbox.account.spend(old, 0.01)
     assert "an application still uses it" in stand.call("status", "billing-api").stdout
+
+
+@pytest.mark.usefixtures("fixed_date")
+@pytest.mark.parametrize(
+    ("used_after", "idle_for", "asks_for_reload", "awaits_successor"),
+    [
+        (0.1, 0.5, True, False),
+        (0.1, 2, False, False),
+        (0.1, 30, False, False),
+        (25, 2, True, False),  # not_switched
+        (25, 24.5, False, False),
+        (25, 30, False, True),
+    ],
+)
+def test_a_reload_is_requested_only_after_a_recent_or_late_use(
+    stand, advance_clock, used_after, idle_for, asks_for_reload, awaits_successor
+):
+    stand.write(policy='every = "30d"\ngrace = "1d"')
+    stand.call("run", "--once")
+    old = stand.served()
+    stand.call("rotate", "billing-api")
+    advance_clock(timedelta(hours=used_after))
+    stand.sandbox.account.spend(old, 0.01)
+    stand.call("run", "--once")
+    advance_clock(timedelta(hours=idle_for))
+    line = re.search(r"retiring .*", stand.call("status", "billing-api").stdout)[0]
+    assert "Last used" in line
+    assert ("must reload" in line) is asks_for_reload
+    assert ("until a newer key has spent" in line) is awaits_successor
+
+
+def test_recent_events_are_in_the_time_zone_of_the_next_rotation(stand):
+    stand.write(policy='every = "30d"\ntimezone = "Asia/Kolkata"')
+    stand.call("run", "--once")
+    (entry,) = stand.document("history", "billing-api")["entries"]
+    local = datetime.fromisoformat(entry["at"]) + timedelta(hours=5, minutes=30)
+    assert f"{local:%H:%M} Asia/Kolkata  first key" in stand.call("status", "billing-api").stdout
 
 
 def test_a_failure_shows_its_cause_start_time_and_next_retry(stand: Stand) -> None:
