@@ -10,7 +10,9 @@ import pytest
 
 from rotator.config import Config
 from rotator.daemon.loop import Daemon
+from rotator.daemon.reload import reload_config
 from rotator.engine.context import Context
+from rotator.errors import ConfigurationError
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.clock import ShiftedClock, SkewedClock
 from tests.support.daemon.harness import (
@@ -133,6 +135,17 @@ def test_an_invalid_file_keeps_the_old_configuration_and_reports_the_error_until
     events = reloads(stand)
     assert [event["result"] for event in events] == ["failed"], "told once, not at each signal"
     assert "secret" in str(events[0]["error"])
+
+
+def test_a_credential_in_a_reload_error_is_redacted_before_the_error_is_stored(stand):
+    def load():
+        raise ConfigurationError(("cannot use https://ops:hunter2@vault.example",))
+
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        assert not reload_config(daemon.state, load, pytest.fail)
+        assert "vault.example" in reload_error(daemon)
+        assert "hunter2" not in reload_error(daemon)
 
 
 def test_an_internal_error_during_reload_is_reported_as_a_failed_reload(

@@ -58,3 +58,15 @@ def test_a_rotation_does_not_wait_for_the_next_heartbeat(stand):
         stand.times.advance(due_at - stand.times() - timedelta(seconds=1))
         daemon._reconciler.enqueue_due()  # as the last heartbeat before the due time does
         eventually(lambda: stand.served() != first, "the rotation", seconds=30)
+
+
+def test_the_timer_for_the_next_due_target_waits_at_least_a_second(stand, monkeypatch):
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+    delays = []
+    reconciler = daemon._reconciler
+    soon = timedelta(milliseconds=1)
+    monkeypatch.setattr(daemon.state.registry, "find_next_wake_time", lambda now: now + soon)
+    monkeypatch.setattr(reconciler._scheduler, "run_after", lambda delay, *_: delays.append(delay))
+    reconciler.enqueue_due()
+    assert delays == [timedelta(seconds=1)]

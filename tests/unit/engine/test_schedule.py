@@ -9,11 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rotator.core.keys.model import NewKeySpec
+from rotator.core.ledger.schedule_record import get_stored_schedule
+from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.scheduling.schedule import compute_stable_jitter
 from rotator.core.target import RotationPolicy
 from rotator.engine.context import ledger_document_name
+from rotator.engine.reconcile import reconcile
 from tests.support.engine.harness import PATH, EngineHarness, target
 from tests.support.engine.invariants import FIELD
 
@@ -246,3 +249,13 @@ def test_a_running_daemon_rotates_at_cron_times_and_at_no_other(age, hours_under
         app.run_for(hours * HOUR)
         assert {(at.minute, at.hour, at.isoweekday()) for at in app.rotations} == {weekly_time}
         app.rotations.clear()
+
+
+@pytest.mark.parametrize(("is_complete", "stored"), [(True, "every"), (False, "0 3 * * sun UTC")])
+def test_only_a_complete_configuration_stores_its_schedule(is_complete, stored):
+    harness = Installation(SUNDAYS).harness
+    harness.targets = (target(policy=YEARLY),)
+    context = replace(harness.context, is_config_complete=is_complete)
+    report = reconcile(context, harness.targets[0], request=OperatorRequest(names_target=True))
+    assert report.published_key is not None
+    assert get_stored_schedule(report.ledger) == stored
