@@ -98,6 +98,8 @@ def plan(
         print_groups(report.groups, "plan")
         print_steps(report.rule_steps, is_done=False, show_all=everything)
         print_last_run(config, report)
+        for line in report.unaccounted.summarize(show_all=True):
+            echo(line, indent=4)
         report_row_errors(report.rows)
     return status_exit_code(report)
 

@@ -203,7 +203,7 @@ def _unaccounted_to_json(report: UnaccountedReport) -> dict[str, Any]:
     Fields of status:
         unaccounted_keys: the [unaccounted keys](operations.md#unaccounted-keys). Each entry has
             `hashes`, `target`, `detail`, the missing `policy_lines`, and a `cause`: `in_file`,
-            `ledger_missing`, `ledger_unreadable` or `policy_incomplete`
+            `in_secret`, `ledger_missing`, `ledger_unreadable` or `policy_incomplete`
         unaccounted_errors: why the search for those keys is incomplete. If there is an
             `openrouter_error`, nothing was searched
     """

@@ -150,6 +150,8 @@ def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None
         sentences = list_notes(status)
         if status.failure is not None:
             sentences.append(f"failing {format_failure(status, status.failure, now)}")
+        if row.empty_location:
+            sentences.append(row.empty_location)
         if row.next_attachments:
             sentences.append(
                 f"the next key gets {', '.join(f'the {attachment}' for attachment in row.next_attachments)}"

@@ -5,11 +5,15 @@ Each case can be intended, so these keys are only named: they change no plan and
 
 from __future__ import annotations
 
+import json
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 
 from rotator.core.formatting import format_names, short_hash
+from rotator.core.ledger.model import Ledger
+from rotator.core.target import Target
 
 _MAX_GROUPS = 5
 _MAX_KEYS_IN_GROUP = 5
@@ -19,6 +23,7 @@ class UnaccountedCause(StrEnum):
     """Why rotator does not manage a key."""
 
     IN_FILE = "in_file"
+    IN_SECRET = "in_secret"  # noqa: S105 - not a password
     LEDGER_MISSING = "ledger_missing"
     LEDGER_UNREADABLE = "ledger_unreadable"
     POLICY_INCOMPLETE = "policy_incomplete"
@@ -27,6 +32,9 @@ class UnaccountedCause(StrEnum):
 _DESCRIPTIONS = {
     UnaccountedCause.IN_FILE: (
         "enabled and in {detail}, a file of {target}, but owned by no target"
+    ),
+    UnaccountedCause.IN_SECRET: (
+        "enabled and in the field {detail} of {target}'s secret, but owned by no target"
     ),
     UnaccountedCause.LEDGER_MISSING: ("enabled and created for {target}, which has no ledger"),
     UnaccountedCause.LEDGER_UNREADABLE: (
@@ -43,9 +51,10 @@ class UnaccountedKeys:
     """The keys of one target that have the same cause.
 
     Attributes:
-        detail: the file's path, why the ledger is unreadable, or "".
+        detail: the file's path, the field's name, why the ledger is unreadable, or "".
         policy_lines: the lines that the Vault policy lacks for the target.
         has_marker: for keys in a file, whether this installation created any of them.
+        advice: for keys in a secret, how to let rotator manage them.
     """
 
     cause: UnaccountedCause
@@ -54,10 +63,16 @@ class UnaccountedKeys:
     detail: str = ""
     policy_lines: tuple[str, ...] = ()
     has_marker: bool = False
+    advice: str = ""
+
+    @property
+    def summary(self) -> str:
+        """Why rotator does not manage the keys."""
+        return _DESCRIPTIONS[self.cause].format(target=self.target, detail=self.detail)
 
     def describe(self) -> str:
         """Return why rotator does not manage the keys, and the next step if a safe one is known."""
-        text = _DESCRIPTIONS[self.cause].format(target=self.target, detail=self.detail)
+        text = self.summary
         if self.cause is UnaccountedCause.LEDGER_MISSING:
             return (
                 f"{text}. If a restore of the store has lost {self.target}, add it again. "
@@ -73,7 +88,35 @@ class UnaccountedKeys:
                 f"{text}. If nothing should use such a key, delete it from the file, restart the "
                 "application, and then run `rotator keys disable KEY`."
             )
-        return f"{text}."
+        return f"{text}. {self.advice}".rstrip()
+
+
+def advise_on_other_field(
+    target: Target, ledger: Ledger | None, field: str, *, is_in_vault: bool
+) -> str:
+    """Return how to let rotator manage the key in another `field` of a target's secret."""
+    own = target.secret
+    setting = f"`field = {json.dumps(field, ensure_ascii=False)}`"
+    if target.is_customer:
+        advice = (
+            f"If the applications of all customers read only {field}, set {setting} for the group"
+        )
+    else:
+        advice = (
+            f"If applications read both {field} and {own.field}, add a [[target]] for {field}. "
+            f"If they read only {field}, set {setting} for {target.name}"
+        )
+    if ledger is None or ledger.served is None or ledger.secret != own:
+        return f"{advice}."
+    patch = shlex.join(("vault", "kv", "patch", f"-remove-data={own.field}", own.path))
+    removal = f"with `{patch}`" if is_in_vault else "from the secret's file"
+    # The reload comes first, because a daemon with the former setting would refill the field.
+    # Without a hash, `retire` would also disable the real key if that was rotated in the meantime.
+    return (
+        f"{advice}, and reload the daemon (without a daemon, run `rotator run --once`). "
+        f"Then remove the former field {removal}, "
+        f"and run `rotator retire {target.name} {short_hash(ledger.served.hash)}`."
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,14 +1,19 @@
-"""Searches the targets' files and the account for keys that rotator does not manage."""
+"""Searches the targets' files and secrets, and the account, for keys that rotator does not manage."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from rotator.core.formatting import format_names
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
-from rotator.core.keys.unaccounted import UnaccountedCause, UnaccountedKeys, UnaccountedReport
+from rotator.core.keys.unaccounted import (
+    UnaccountedCause,
+    UnaccountedKeys,
+    UnaccountedReport,
+    advise_on_other_field,
+)
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.application_files import FILE_MISSING
 from rotator.core.target import SecretRef, Target, parse_customer_ref
@@ -60,6 +65,47 @@ def find_unaccounted_keys(
     )
 
 
+def find_keys_in_other_fields(
+    context: Context, targets: Sequence[Target], account: AccountListing | None = None
+) -> UnaccountedReport:
+    """Return the unaccounted keys in the targets' secrets, which may reveal a wrong `field`.
+
+    Only the keys' hashes are sent to OpenRouter. A failure is part of the report, except for a
+    denied read, because a monitoring token is not meant to read values.
+    """
+    search = _Search(context, account, lambda *_: ())
+    fields_by_target: dict[str, Mapping[str, set[str]]] = {}
+
+    def read_secret(target: Target) -> None:
+        try:
+            if not search.gaps:  # In an outage, each further read would cost a timeout.
+                fields_by_target[target.name] = _read_digests(context, target.secret.path)
+        except ServiceError as error:
+            if not isinstance(error, _DENIED):
+                search.gaps.append(error.summary)
+
+    context.run_in_parallel(read_secret, targets, None)
+    groups: list[UnaccountedKeys] = []
+    try:
+        for target in targets:
+            fields = fields_by_target.get(target.name, {})
+            groups += search.drop_owned_keys(search.search_fields(target, fields))
+    except ServiceError as error:
+        search.gaps.append(error.summary)
+    return UnaccountedReport(tuple(groups), tuple(dict.fromkeys(search.gaps)))
+
+
+def _read_digests(context: Context, path: str) -> Mapping[str, set[str]]:
+    """Return the SHA-256 of each OpenRouter key in a secret, by field. Other text is ignored."""
+    if (fields := context.secrets.read(path).fields) is None:
+        return {}
+    return {
+        field: {key.sha256() for key in text.extract_keys()}
+        for field in fields.names()
+        if (text := fields.get_secret(field)) is not None
+    }
+
+
 class _Search:
     """One search. It reads a ledger at most once, and only for a key that the index lacks."""
 
@@ -93,6 +139,25 @@ class _Search:
                 has_marker = any(map(self._has_own_marker, working))
                 yield UnaccountedKeys(
                     UnaccountedCause.IN_FILE, target.name, working, file.path, has_marker=has_marker
+                )
+
+    def search_fields(
+        self, target: Target, digests_by_field: Mapping[str, set[str]]
+    ) -> Iterator[UnaccountedKeys]:
+        """Yield the working keys in a target's secret that are in no configured target's field."""
+        path = target.secret.path
+        for field, digests in digests_by_field.items():
+            if self._index.find_target_by_secret(SecretRef(path, field)) is not None:
+                self._owned.update(digests)  # A new target has yet to adopt its key.
+        is_in_vault = self._context.locate_file(path) is None
+        for field, digests in digests_by_field.items():
+            if working := self._select_working(self._select_unowned(digests)):
+                ledger = self._read_own_ledger(target)
+                advice = advise_on_other_field(target, ledger, field, is_in_vault=is_in_vault)
+                if len(digests) > 1:
+                    advice = "To let rotator manage a key, first give it a field of its own."
+                yield UnaccountedKeys(
+                    UnaccountedCause.IN_SECRET, target.name, working, field, advice=advice
                 )
 
     def search_ledgers(self, account: AccountListing) -> Iterator[UnaccountedKeys]:

@@ -29,6 +29,7 @@ from rotator.services.common.selection import (
     validate_target_names,
 )
 from rotator.services.common.unaccounted_keys import (
+    warn_about_keys_in_other_fields,
     warn_about_other_keys_in_files,
     warn_about_unaccounted_keys,
 )
@@ -106,6 +107,9 @@ def run_operations(
             outcomes = deliver_after_emergency(context, caller, results.outcomes)
             results = replace(results, outcomes=outcomes)
             warn_about_unaccounted_keys(runtime, context, caller)
+            if mode is Mode.ROTATE:
+                searched = config.targets if names is None else targets
+                warn_about_keys_in_other_fields(context, caller, searched)
         elif mode is Mode.ROTATE:
             warn_about_other_keys_in_files(runtime, context, caller, targets)
         if notify_daemons:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -14,7 +14,10 @@ from rotator.engine.observation.key_listing import (
     list_account_keys,
     list_other_workspaces,
 )
-from rotator.engine.observation.unaccounted_keys import find_unaccounted_keys
+from rotator.engine.observation.unaccounted_keys import (
+    find_keys_in_other_fields,
+    find_unaccounted_keys,
+)
 from rotator.errors import ServiceError
 from rotator.services.common.connection import Caller
 from rotator.services.common.policy_lines import find_missing_policy_lines
@@ -68,6 +71,21 @@ def warn_about_other_keys_in_files(
     # Without the gaps, because the rotation itself reports an unreadable file or an outage.
     for line in UnaccountedReport(report.groups).summarize(show_denials=True):
         caller.warn(line)
+
+
+def warn_about_keys_in_other_fields(
+    context: Context, caller: Caller, targets: Sequence[Target]
+) -> None:
+    """After a leak, name the keys in the targets' secrets that still work. Ignores a failure."""
+    if caller.should_stop():
+        return
+    if groups := find_keys_in_other_fields(context, targets).groups:
+        for line in UnaccountedReport(groups).summarize(show_all=True):
+            caller.warn(line)
+        caller.warn(
+            "if such a key has leaked too, let rotator manage it, and rotate its target with "
+            "--compromised. To revoke it now without a replacement, run `rotator leaked`"
+        )
 
 
 def _list_and_search(

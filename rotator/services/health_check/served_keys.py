@@ -18,6 +18,7 @@ from rotator.core.formatting import (
     format_target_count,
     format_until_reset,
     pluralize,
+    short_hash,
 )
 from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model.actions import Finding
@@ -105,7 +106,11 @@ def check_served_keys(
         for state, label in _INTENTIONAL_REJECTION_LABELS.items()
         if counts[state]
     )
-    if unadopted := [row.target.name for row in rows if row.is_new and row.has_secret]:
+    yield from _check_locations(report)
+    unadopted = [
+        row.target.name for row in rows if row.is_new and row.has_secret and not row.empty_location
+    ]
+    if unadopted:
         detail = f"not checked for {format_names(unadopted)}, because rotator has not adopted their keys yet"
         hint = (
             "`rotator plan` shows what the secrets contain. After `rotator run --once`, check again"
@@ -123,6 +128,20 @@ def check_served_keys(
     yield from _describe_summarized_groups(report)
     yield from announce_exemption_ends(context, report)
     yield from _check_upgrade_effects(report)
+
+
+def _check_locations(report: StatusReport) -> Iterator[CheckResult]:
+    """Yield the signs of a wrong `secret` or `field`. They are notes, because each can be intended."""
+    for row in report.rows:
+        if row.empty_location:
+            detail = f"{row.target.name}: {row.empty_location}"
+            hint = "if the application already has a key, correct the target's `secret` or `field`"
+            yield CheckResult("secrets", True, detail, hint)
+    for group in report.unaccounted.groups:
+        keys = format_names([short_hash(key_hash) for key_hash in group.hashes])
+        yield CheckResult("unaccounted keys", True, f"{keys}: {group.summary}", group.advice)
+    for gap in report.unaccounted.gaps:
+        yield CheckResult("unaccounted keys", True, f"the search is incomplete: {gap}", note=True)
 
 
 def _describe_summarized_groups(report: StatusReport) -> Iterator[CheckResult]:

@@ -20,7 +20,7 @@ from rotator.core.planner.status import TargetStatus, build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.attachment_inheritance import compute_next_key_attachments
 from rotator.core.rules.known_files import is_known_invalid
-from rotator.core.target import Target
+from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
 from rotator.engine.observation.attachments import with_current_attachments
 from rotator.engine.observation.fleet_sync import sync_with_fleet
@@ -93,6 +93,7 @@ def preview_targets(
     shared.look_up_keys(_resolve_for_preview)
     shared.look_up_attachments()
     shared.predict_next_attachments()
+    shared.describe_empty_locations()
     return shared.build_report()
 
 
@@ -120,6 +121,7 @@ def check_targets(
     shared.list_keys()
     shared.look_up_keys(_resolve_for_check)
     shared.look_up_attachments()
+    shared.describe_empty_locations()
     return replace(shared.build_report(), failed_reads=shared.find_failed_reads())
 
 
@@ -130,11 +132,13 @@ class _ObservedTarget:
     Attributes:
         stored: the snapshot before any step previewed a change of the ledger.
         next_attachments: the attachments that the next key will get.
+        empty_location: what is missing where the first key will be written, or "".
     """
 
     observation: Observation
     stored: Snapshot
     next_attachments: tuple[Attachment, ...] = ()
+    empty_location: str = ""
 
     @property
     def name(self) -> str:
@@ -297,6 +301,20 @@ class _SharedObservation:
                     snapshot.ledger, snapshot.target.key, snapshot.attachments
                 )
 
+    def describe_empty_locations(self) -> None:
+        """Work out what is missing where a first key will be written, so that a typo shows."""
+        targets = (target for target in self._with_row() if _has_new_location(target.stored))
+        map_in_threads(self._config.daemon.workers, self._describe_empty_location, targets)
+
+    def _describe_empty_location(self, target: _ObservedTarget) -> None:
+        secret = target.stored.target.secret
+        if not target.stored.secret.live:
+            target.empty_location = f"the secret {secret.path} does not exist yet"
+            return
+        with suppress(ServiceError):  # A monitoring token may not read values.
+            if extract_key(self._context.secrets.read(secret.path).fields, secret) is None:
+                target.empty_location = f"the secret {secret.path} exists, but its field {secret.field} is missing or empty"
+
     def build_report(self) -> StatusReport:
         """Plan each reported or named target, and return the rows, the most serious state first."""
         rows = [*map(_build_row, self._with_row()), *self._unreadable.values()]
@@ -385,6 +403,14 @@ def _look_up_enabled_keys(context: Context, observation: Observation) -> None:
         satisfy_needs(context, observation, tuple(NeedKeyLookup(key.hash) for key in keys))
 
 
+def _has_new_location(snapshot: Snapshot) -> bool:
+    """Return whether an active target, other than a customer, has no recorded key in its field."""
+    target = snapshot.target
+    ledger = snapshot.observed_ledger.ledger
+    is_new = ledger is None or ledger.served is None or ledger.secret != target.secret
+    return is_new and not target.is_customer and snapshot.access is AccessState.ACTIVE
+
+
 def _has_changed_secret(snapshot: Snapshot) -> bool:
     """Return whether the secret may contain another value than the served key of its ledger."""
     ledger = snapshot.observed_ledger.ledger
@@ -408,6 +434,7 @@ def _build_row(target: _ObservedTarget) -> StatusRow:
         has_secret=has_secret,
         has_enabled_key=any(snapshot.is_key_valid(key.hash) for key in keys),
         has_late_step=has_late_step(snapshot),
+        empty_location=target.empty_location,
         next_attachments=target.next_attachments if status.next_due is not None else (),
         has_working_key=_has_working_key(snapshot),
         secret_deletion_time=snapshot.secret.deletion_time if has_secret else None,

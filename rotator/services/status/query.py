@@ -15,6 +15,7 @@ from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.engine.observation.peer_ledgers import select_possible_peers
+from rotator.engine.observation.unaccounted_keys import find_keys_in_other_fields
 from rotator.engine.observation.unconfigured_targets import find_unconfigured_targets_past_deadline
 from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.alert_record import find_undelivered_alert
@@ -110,6 +111,8 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
                 status = replace(status, credit=read_credit(runtime.issuer, runtime.clock, context))
         problems = find_account_problems(context, config, status).select(View.STATUS)
         status = replace(status, problems=problems)
+        if (names or request.preview) and request.rotation is None:
+            status = _add_keys_in_other_fields(context, status)
     if names or request.all_customers:
         return status
     configured = {target.name for target in config.targets}
@@ -121,6 +124,21 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
         or (request.preview and _has_planned_change(row))
     ]
     return replace(status, rows=rows)
+
+
+def _add_keys_in_other_fields(context: Context, report: StatusReport) -> StatusReport:
+    """Search the targets' secrets. Customers can be many, so only named ones are included."""
+    if report.openrouter_error is not None:
+        return report
+    rows = (*(row for row in report.rows if not row.target.is_customer), *report.named_rows)
+    targets = {row.target.name: row.target for row in rows if row.has_secret}
+    in_fields = find_keys_in_other_fields(context, tuple(targets.values()), report.listing)
+    unaccounted = replace(
+        report.unaccounted,
+        groups=(*in_fields.groups, *report.unaccounted.groups),
+        gaps=(*in_fields.gaps, *report.unaccounted.gaps),
+    )
+    return replace(report, unaccounted=unaccounted)
 
 
 def _add_stopped_schedule(config: Config, status: StatusReport) -> StatusReport:
@@ -223,6 +241,7 @@ def build_check_report(
         peers = select_possible_peers(context, targets, names=names) if names else ()
         report = check_targets(context, config, config.targets, names, peers)
     report = replace(report, question=runtime.question(context, report.listing))
+    report = _add_keys_in_other_fields(context, report)
     return summarize_customers(runtime, context, report, warn, observes_all=observes_all)
 
 

@@ -43,6 +43,8 @@ class StatusRow:
         has_secret: whether the secret has a readable version.
         has_enabled_key: whether any key in the ledger, served or old, was seen to work.
         has_late_step: whether a step has been due for more than a day.
+        empty_location: in `plan` and `check`, whether a first key's secret or only its field is
+            missing, as a sentence. Otherwise "".
     """
 
     view: TargetStatus
@@ -56,6 +58,7 @@ class StatusRow:
     has_secret: bool = False
     has_enabled_key: bool = False
     has_late_step: bool = False
+    empty_location: str = ""
 
     @property
     def target(self) -> Target:
@@ -104,7 +107,8 @@ class StatusReport:
         failed_reads: in `check`, the failed reads that would stop a routine rotation.
         stopped_schedule: in `status`, a warning that steps are late because the daemon or the
             schedule has stopped, or None.
-        unaccounted: in `status`, the keys near a target that rotator does not manage.
+        unaccounted: the keys near a target that rotator does not manage. `plan` and `check` search
+            only the secrets.
         undelivered_alert: in `status`, a warning that a notification has reached nobody, or None.
         problems: the account's problems, the most severe first.
         unmanaged: the unmanaged keys if all workspaces were checked, and in `plan` their pending
