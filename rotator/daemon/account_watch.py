@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from rotator.adapters.logs.format import log_context
+from rotator.core.formatting import format_names, short_hash
 from rotator.core.model.health import Attempt
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import ProcessIdentity, Snapshot
@@ -52,8 +53,8 @@ class AccountWatcher:
     """Owns the two jobs that compare the account's keys with the targets.
 
     The jobs have separate threads, and may run concurrently. No lock is needed, because each
-    private attribute has one writer: the resync job writes `_resync_retry_pending` and
-    `_last_key_counts`, and the listing job writes the rest.
+    private attribute has one writer: the resync job writes `_resync_retry_pending`, `_last_orphans`
+    and `_last_key_counts`, and the listing job writes the rest.
 
     Attributes:
         listing_job: lists the keys, and queues the targets that are affected by a change.
@@ -88,6 +89,7 @@ class AccountWatcher:
         self._next_listing_at = self._rate_limited_at = float("-inf")
         self._resync_retry_pending = False
         self._last_key_counts: dict[str, int] = {}
+        self._last_orphans: tuple[str, ...] = ()
         self._last_listing_error = ""
         self.listing_job = jobs.bind(Job.LISTING, self._poll_key_listing)
         self.resync_job = jobs.bind(Job.RESYNC, self._run_resync)
@@ -255,6 +257,12 @@ class AccountWatcher:
             extra=key_counts,
         )
         self._last_key_counts = key_counts
+        if report.orphans and report.orphans != self._last_orphans:
+            _log.warning(
+                "found orphaned keys, which work but are in no ledger: %s. Run `rotator keys`",
+                format_names([short_hash(key_hash) for key_hash in report.orphans]),
+            )
+        self._last_orphans = report.orphans
         self._poll_expiry()
         state.resynced_at = state.clock.now()
         self._publish_spending(context, report.account, is_resync=True)

@@ -29,7 +29,7 @@ from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.byok import build_byok_alerts
 from rotator.core.spending.thresholds import build_limit_alert
 from rotator.core.target import AccessState
-from rotator.engine.context import Context
+from rotator.engine.context import Context, log
 from rotator.engine.customers.registry import UNREADABLE_SUFFIX
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.storage.incidents import read_incidents
@@ -191,6 +191,8 @@ def collect_audit_alerts(context: Context) -> dict[str, AlertSet]:
     try:
         context.audit.check()
     except AuditUnavailableError as error:
+        # Later errors with this cause count as logged, so the first must be.
+        log.error("the audit trail cannot be written: %s", error)
         return build_audit_alerts(context, error)
     return build_audit_alerts(context, None)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 
@@ -16,14 +16,18 @@ from rotator.wiring import Runtime
 
 
 def look_up_credentials(
-    runtime: Runtime, context: Context, key_expires_at: datetime | None
+    runtime: Runtime,
+    context: Context,
+    key_expires_at: datetime | None,
+    known: Iterable[ExpiringCredential] = (),
 ) -> Iterator[ExpiringCredential]:
     """Yield the credentials that expire. A failed lookup is silent.
 
-    The requests to the store serve only notifications, so none is made without a destination.
+    No request is sent to the store unless a notification or the HTTP server can show its result.
 
     Args:
         key_expires_at: when the management key expires, or None for never or unknown.
+        known: the previous result, whose login is kept if its lookup fails.
     """
     notifies = runtime.notifier is not None
     if key_expires_at is not None:
@@ -32,6 +36,11 @@ def look_up_credentials(
         with suppress(ServiceError, AuditUnavailableError):
             in_use_since = record_management_key(context, key_expires_at) if notifies else None
             yield ExpiringCredential(checks.MANAGEMENT_KEY, in_use_since, key_expires_at, advice)
-    with suppress(ServiceError, ConfigurationError):
-        if notifies and (login := runtime.backend.look_up_expiring_login(context.clock.now())):
+    if not notifies and runtime.config.http is None:
+        return
+    try:
+        if login := runtime.backend.look_up_expiring_login(context.clock.now()):
             yield login
+    except (ServiceError, ConfigurationError):
+        # The lookup of an expired secret ID fails too, which must not end its alert.
+        yield from (credential for credential in known if credential.name != checks.MANAGEMENT_KEY)

@@ -58,6 +58,7 @@ class Job(Enum):
     STORE_RECOVERY = "store recovery", Trigger.OUTAGE, AtShutdown.ABANDON
     LISTING = "listing", Trigger.WATCH, AtShutdown.WAIT
     SECRETS = "secrets", Trigger.WATCH, AtShutdown.WAIT
+    EXPIRY = "credential expiry", Trigger.WATCH, AtShutdown.WAIT  # while a credential expires soon
     RESYNC = "resync", Trigger.RESYNC, AtShutdown.WAIT  # also after the start, reloads and outages
     KEY_RULE = "unmanaged keys", Trigger.REQUEST, AtShutdown.WAIT  # after each listing
     ACTIVITY = "activity", Trigger.REQUEST, AtShutdown.ABANDON  # after a listing, at most hourly

@@ -17,7 +17,7 @@ from rotator.config.schema import StoreConfig, VaultConfig
 from rotator.core.model.credential_expiry import SHORT_TOKEN_LIFETIME, ExpiringCredential
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef, fold_case
-from rotator.errors import RejectedError
+from rotator.errors import VAULT, RejectedError
 from rotator.ports import Clock, KeySearch
 from rotator.secret import Secret
 from rotator.wait_budget import WaitBudget
@@ -175,7 +175,7 @@ class VaultBackend(StoreBackend):
         return []
 
     def look_up_expiring_login(self, now: datetime, /) -> ExpiringCredential | None:
-        """Return the configured token or secret ID, unless the policy denies its lookup."""
+        """Return the configured token or secret ID. A failed lookup raises `ServiceError`."""
         auth = self.table.auth
         if auth.method == "token":
             return self._look_up_expiring_token(
@@ -184,6 +184,8 @@ class VaultBackend(StoreBackend):
         if auth.method != "approle" or auth.wrapped:
             return None
         token = self.vault.token()
+        if token.expiry_error is not None:
+            raise RejectedError(VAULT, "look up own secret id", token.expiry_error)
         if token.secret_id_ends is None:
             return None
         path = f"auth/{auth.mount}/role/{token.role}/secret-id"

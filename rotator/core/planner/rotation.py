@@ -90,6 +90,15 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
     return RotationDue(now + max(wait, timedelta()), reason)
 
 
+def backdate_due_time(snapshot: Snapshot, due_at: datetime) -> datetime:
+    """Return since when a rotation has been due, which `compute_rotation_due` dates to the present."""
+    if (served := snapshot.served) is None:
+        return due_at
+    scheduled = _compute_scheduled_due(snapshot, served, snapshot.earliest_now)
+    renewal_time = compute_renewal_time(snapshot.target, served.minted_at, served.expires_at)
+    return min(due_at, scheduled.at, renewal_time or due_at)
+
+
 def _compute_scheduled_due(snapshot: Snapshot, served: ServedKey, now: datetime) -> RotationDue:
     """Return when the policy's schedule alone replaces the served key, as evaluated at `now`."""
     policy = snapshot.target.policy

@@ -238,10 +238,11 @@ def _reconcile_and_notify(
 
 def _look_up_credentials(runtime: Runtime, context: Context) -> list[ExpiringCredential]:
     """Return the credentials that expire. A single run shows them only in a notification."""
+    if runtime.notifier is None:
+        return []
     key_expires_at = None
-    if runtime.notifier is not None:
-        with suppress(ServiceError):
-            key_expires_at = context.issuer.whoami_management().expires_at
+    with suppress(ServiceError):
+        key_expires_at = context.issuer.whoami_management().expires_at
     return list(look_up_credentials(runtime, context, key_expires_at))
 
 

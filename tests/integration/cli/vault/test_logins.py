@@ -382,8 +382,8 @@ def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
     assert not works(role.stand, leaked_key)
 
 
-def test_a_role_that_vault_has_locked_is_named(
-    role: Role, real_vault: VaultServer, prefix: str
+def test_a_role_that_vault_has_locked_is_named_and_the_runbook_unlocks_it(
+    role: Role, real_vault: VaultServer, prefix: str, vault_binary: Path, tmp_path: Path
 ) -> None:
     role.configure(real_vault, prefix)
     role.file.write_text(role.secret_id())
@@ -396,6 +396,17 @@ def test_a_role_that_vault_has_locked_is_named(
     result = role.stand.call("status")
     assert result.exit_code == 1
     assert "Vault may have locked the role" in result.output
+
+    (tmp_path / "role-id").write_text(role_id["data"]["role_id"])
+    recipe = blocks("runbook.md", "Vault rejects rotator's login")[0].replace("approle", role.mount)
+    environment = {
+        "PATH": f"{vault_binary.parent}:{os.environ['PATH']}",
+        "HOME": str(tmp_path),
+        "VAULT_ADDR": real_vault.address,
+        "VAULT_TOKEN": real_vault.root_token,
+    }
+    subprocess.run(["sh", "-euc", recipe], env=environment, cwd=tmp_path, check=True)
+    assert role.stand.call("run", "--once").exit_code == 0
 
 
 @pytest.mark.parametrize("orphan", [False, True])
