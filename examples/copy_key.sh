@@ -32,8 +32,12 @@ END
 ask "Vault" --header @- "$VAULT_ADDR/v1/${ROTATOR_SECRET%%/*}/data/${ROTATOR_SECRET#*/}" <<END
 X-Vault-Token: $(printf %s "$answer" | jq -r .auth.client_token)
 END
+key=$(printf %s "$answer" | jq -er --arg field "$ROTATOR_FIELD" '.data.data[$field]') || {
+    echo "Vault: $ROTATOR_SECRET has no field $ROTATOR_FIELD" >&2
+    exit 1
+}
 ask "hosting platform" --request PUT --config - "$PLATFORM" <<END
 header = "Authorization: Bearer $PLATFORM_TOKEN"
 header = "Content-Type: application/json"
-data = "{\"value\": \"$(printf %s "$answer" | jq -r --arg field "$ROTATOR_FIELD" '.data.data[$field]')\"}"
+data = "{\"value\": \"$key\"}"
 END

@@ -13,7 +13,6 @@ import hashlib
 import logging
 import os
 import secrets
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Any
@@ -143,9 +142,11 @@ async def save(customer: Customer, plan: str, **settings: str) -> None:
     customer.plan = plan
     customer.list_version = answer.json()["data"]["version"]
     # Make rotator apply the write now. If this request fails, rotator's next poll applies it.
-    with suppress(httpx.HTTPError):
+    try:
         url = f"/allowances/customers/{customer.id}?list_version={customer.list_version}"
         await rotator.get(url, timeout=APPLY_TIMEOUT)
+    except httpx.HTTPError as error:
+        log.warning("failed to notify rotator of a change to customer %s: %r", customer.id, error)
 
 
 async def read_key(customer: Customer) -> str:
@@ -166,7 +167,7 @@ async def read_status(customer: Customer) -> dict[str, Any]:
     The result is empty if rotator does not respond in time. Until rotator has read our last write,
     the result has only `pending`.
     """
-    with suppress(httpx.HTTPError):
+    try:
         answer = await rotator.get(f"/allowances/customers/{customer.id}")
         if answer.headers.get("Content-Type") != "application/json":  # even a 404 has JSON
             log.error("rotator responded with %d: %s", answer.status_code, answer.text)
@@ -177,7 +178,9 @@ async def read_status(customer: Customer) -> dict[str, Any]:
         if status["problem"]:
             log.warning("customer %s: %s", customer.id, status["problem"]["message"])
         return status
-    return {}
+    except httpx.HTTPError as error:
+        log.warning("failed to read the status of customer %s from rotator: %r", customer.id, error)
+        return {}
 
 
 async def let_return(customer: Customer) -> None:

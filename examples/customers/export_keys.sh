@@ -5,6 +5,13 @@ set -euo pipefail
 
 umask 077
 ids=$(vault kv list -format=json secret/customer-keys | jq -r '.[]')
+status=0
 for id in $ids; do
-  echo "$id,$(vault kv get -field=OPENROUTER_API_KEY "secret/customer-keys/$id")"
+  if key=$(vault kv get -field=OPENROUTER_API_KEY "secret/customer-keys/$id"); then
+    echo "$id,$key"
+  else
+    echo "failed to read the key of $id, so keys.csv omits that customer" >&2
+    status=1
+  fi
 done > keys.csv
+exit $status
