@@ -1,6 +1,8 @@
 # Runs a service with the key in its environment, and restarts it when Vault has a new one:
 #
 #   vault agent -config=vault-agent.hcl
+#
+# The service is down during each restart. vault-agent-file.hcl needs no restart.
 
 vault {
   address = "https://vault.example.com:8200"

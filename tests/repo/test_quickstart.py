@@ -113,7 +113,7 @@ def test_the_quickstart_leads_from_a_file_to_an_application_with_a_new_key(reade
 @pytest.mark.slow
 def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
     replaced = Secret(reader.stand.make_key("ci")).sha256()
-    add, push, status, *_ = blocks("applications.md")
+    add, _, push, status, *_ = blocks("applications.md")
     output = reader.paste((add + push + status).replace("HASH", replaced[:12]))
     assert reader.key_in("shop/loaded") == reader.keys["shop"]
     assert reader.stand.works((reader.home / "pushed").read_text())
@@ -162,6 +162,19 @@ def test_the_application_guide_delivers_one_key_to_two_machines(reader):
     (reader.home / "web2/shop").mkdir(parents=True)
     reader.paste(f"{add}rotator rotate shop")
     assert reader.key_in("web2/shop/loaded") == reader.key_in("shop/loaded") != reader.keys["shop"]
+
+
+@pytest.mark.slow
+def test_an_application_changes_from_its_own_file_to_the_stores_file(reader):
+    add, *_ = blocks("applications.md")
+    status = reader.paste(f"{add}rotator status shop --all")
+    (path,) = re.findall(r"^  store .*?(\S+\.env)", status, re.MULTILINE)
+    (reader.home / "shop/.env").write_text("")
+    config = reader.home / ".config/rotator/config.toml"
+    config.write_text(re.sub(r"(?m)^files = .*|^\[\[hook\]\].*\n(.+\n)+", "", config.read_text()))
+    reader.paste(f"rotator rotate shop; rotator status; cp {path} current")
+    assert reader.key_in("current") != reader.keys["shop"]
+    assert reader.key_in("shop/loaded") == reader.keys["shop"]
 
 
 @pytest.mark.slow
