@@ -40,6 +40,11 @@ def test_the_trial_on_the_vault_page_prints_each_line_that_is_shown() -> None:
         assert missing == [], f"run `make transcripts`, because the output is now:\n{output}"
     for event in ("key.create", "secret.publish", "grace until", "key.disable", "key.delete"):
         assert event in shown["audit"]
+    requests = [line.split() for line in printed["application"].splitlines()]
+    assert {words[1] for words in requests} == {"succeeded"}
+    existing_key, new_key, *_ = (words[-1] for words in requests)
+    assert f"deleted old key {existing_key}" in printed["daemon"]
+    assert f"now serves key {new_key}" in printed["daemon"]
 
 
 def test_the_log_in_the_readme_is_an_excerpt_of_the_trial() -> None:

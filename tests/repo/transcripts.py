@@ -12,7 +12,7 @@ import re
 import signal
 import socket
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -72,40 +72,48 @@ def open_terminal() -> Iterator[Terminal]:
 def record_vault_page() -> dict[str, str]:
     """Follow the trial with a real Vault. Free ports replace the page's ports."""
     vault, openrouter = free_port(), free_port()
-    start, configure, run, audit, stop = (
+    start, store_key, application, configure, daemon, count, audit, stop = (
         block.replace(":8200", f":{vault}").replace("8081", str(openrouter))
         for block in blocks("vault.md", "Watch a rotation")
     )
-    exports = "".join(re.findall(r"(?m)^export .*\n", configure))
-    first_key, daemon = run.splitlines()
+    exports = "".join(re.findall(r"(?m)^export .*\n", store_key))
     with open_terminal() as terminal:
-        for program in ("vault", "jq"):
+        for program in ("vault", "jq", "curl"):
             terminal.environment["PATH"] += f":{find_program(program).parent}"
         terminal.environment["VAULT_DEV_LISTEN_ADDRESS"] = f"127.0.0.1:{vault}"
-        with background_jobs(terminal, start, stop):
+        with background_jobs(terminal, stop) as start_job:
+            start_job(start)
             eventually(lambda: has_secret_engine(vault), "the start of Vault")
             sandbox_log = terminal.home / "sandbox.log"
             eventually(lambda: sandbox_log.exists() and sandbox_log.read_text(), "the sandbox")
-            terminal.run(configure)
+            terminal.run(store_key)
+            start_job(exports + application)
+            terminal.run(exports + configure)
             shorten_policy(terminal.home / "config.toml")
-            terminal.run(exports + first_key)
-            log = terminal.run(f"{exports}exec {daemon}", interrupt_at="deleted old key")
-            return {"daemon": log, "audit": terminal.run(exports + audit)}
+            # By now, a reader's key is older than `every`, which decides the rotation's reason.
+            app_log = terminal.home / "app.log"
+            eventually(lambda: app_log.read_text().count("\n") > 30, "30 seconds of requests", 300)
+            return {
+                "daemon": terminal.run(f"{exports}exec {daemon}", interrupt_at="deleted old key"),
+                "application": terminal.run(count),
+                "audit": terminal.run(exports + audit),
+            }
 
 
 @contextmanager
-def background_jobs(terminal: Terminal, start: str, stop: str) -> Iterator[None]:
-    """Start jobs in one shell, and check afterwards that the script `stop` ends them all."""
+def background_jobs(terminal: Terminal, stop: str) -> Iterator[Callable[[str], object]]:
+    """Yield a function that starts jobs in one shell, and check that `stop` ends them all."""
     with subprocess.Popen(
-        ["bash", "-ec", f"{start}read\n{stop}wait"],
+        ["bash", "-e"],
+        bufsize=0,
         cwd=terminal.home,
         env=terminal.environment,
         stdin=subprocess.PIPE,
         start_new_session=True,
     ) as shell:
         try:
-            yield
-            shell.communicate(b"\n", timeout=60)
+            yield lambda script: shell.stdin.write(script.encode())
+            shell.communicate(f"{stop}wait".encode(), timeout=60)
             assert shell.returncode == 0
         finally:
             with suppress(ProcessLookupError):
