@@ -6,6 +6,16 @@ edit_uri: ""
 
 nav:
   - Overview: index.md
+  - Vault and servers:
+      - Use Vault: vault.md
+      - Security and permissions: security.md
+      - Install the hardened service: install-systemd.md
+      - Install in a container: install-container.md
+      - Install on Kubernetes: install-kubernetes.md
+      - Operations: operations.md
+      - Upgrade: upgrade.md
+      - Run on a schedule: schedule.md
+      - Deliver keys under the hardened service: delivery.md
   - Guide:
       - Quickstart: quickstart.md
       - Use the key in your application: applications.md
@@ -15,16 +25,6 @@ nav:
       - Back up and restore: backup.md
       - Troubleshooting: runbook.md
       - Uninstall: uninstall.md
-  - Vault and servers:
-      - Use Vault: vault.md
-      - Run on a schedule: schedule.md
-      - Install the hardened service: install-systemd.md
-      - Deliver keys under the hardened service: delivery.md
-      - Install in a container: install-container.md
-      - Install on Kubernetes: install-kubernetes.md
-      - Operations: operations.md
-      - Security and permissions: security.md
-      - Upgrade: upgrade.md
   - Customers and spending:
       - Spending: spending.md
       - Give each customer a key: customers.md

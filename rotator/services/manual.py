@@ -10,13 +10,13 @@ from itertools import chain
 from rotator.resources import find_shipped_file
 
 _PARTS: Mapping[str, tuple[str, ...]] = {
+    "Vault and servers": (
+        *("vault", "security", "install-systemd", "install-container", "install-kubernetes"),
+        *("operations", "upgrade", "schedule", "delivery"),
+    ),
     "Guide": (
         *("quickstart", "applications", "monitoring", "changes", "leaked-key", "backup"),
         *("runbook", "uninstall"),
-    ),
-    "Vault and servers": (
-        *("vault", "schedule", "install-systemd", "delivery", "install-container"),
-        *("install-kubernetes", "operations", "security", "upgrade"),
     ),
     "Customers and spending": (
         *("spending", "customers", "customer-signup", "customer-rules", "compliance"),
@@ -29,7 +29,7 @@ _PARTS: Mapping[str, tuple[str, ...]] = {
 """The parts of the manual with their pages, as in the overview and the site's navigation."""
 
 PAGE_ALIASES: Mapping[str, tuple[str, str]] = {
-    "consumers": ("vault", "read-the-key-from-vault"),
+    "consumers": ("applications", "choose-a-method"),
     "customer-import": ("customers", "import-customers-from-a-csv-file"),
     "customer-plans": ("customers", "change-a-plan"),
     "move-to-vault": ("vault", "move-to-vault"),

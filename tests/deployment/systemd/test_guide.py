@@ -6,16 +6,21 @@ Both tests are in one file, so that they run on the same worker and share its bo
 from __future__ import annotations
 
 import re
+import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from hashlib import sha256
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
 from tests.deployment.systemd.conftest import GUIDE, SystemdHost, vault_blocks
 from tests.support.docs.guides import blocks, suggested_command
+from tests.support.notifications import Receiver
 from tests.support.paths import ROOT
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import free_port
 from tests.support.stand import eventually
 
 INSTALLED = (
@@ -68,8 +73,43 @@ def output_of(host: SystemdHost, text: str) -> str:
     return next(written for block, written in host.outputs.items() if text in block)
 
 
+@contextmanager
+def run_prometheus(rules: str, folder: Path) -> Iterator[int]:
+    """Yield the port of a Prometheus server that has loaded the rules."""
+    (folder / "rules.yaml").write_text(rules)
+    (folder / "prometheus.yml").write_text("rule_files: [rules.yaml]")
+    port = free_port()
+    options = ["--config.file=prometheus.yml", "--storage.tsdb.path=data"]
+    command = [find_program("prometheus"), *options, f"--web.listen-address=127.0.0.1:{port}"]
+    with subprocess.Popen(command, cwd=folder, stderr=subprocess.PIPE, text=True) as server:
+        try:
+            assert any("Server is ready" in line for line in server.stderr)
+            yield port
+        finally:
+            server.kill()
+
+
+def set_up_monitoring_and_pass_the_checklist(
+    host: SystemdHost, receiver: Receiver, folder: Path
+) -> None:
+    machine = host.machine
+    machine.run_block(f"echo {receiver.url} > notify-url")
+    host.follow(host.remaining_blocks, until="[http]")
+    machine.run_block(f"""echo 'listen = "127.0.0.1:{free_port()}"' >> /etc/rotator/config.toml""")
+    host.follow(host.remaining_blocks, until="systemctl restart")
+
+    (checklist,) = blocks("index.md", "Production checklist")
+    with run_prometheus(machine.run_block("rotator generate alerts"), folder) as port:
+        for command in re.findall(r"(?m)^[^#\n].*", checklist.replace(":9090", f":{port}")):
+            if "rotator status" in command:
+                assert machine.run("bash", "-c", command, check=False).returncode == 1
+                host.sandbox.account.spend(key_hash(host.wait_for_key("billing")), 0.01)
+            machine.run_block(f"{command} || exit")
+    assert len(receiver.messages) == 1
+
+
 def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it(
-    installed: SystemdHost,
+    installed: SystemdHost, receiver: Receiver, tmp_path: Path
 ) -> None:
     host, machine = installed, installed.machine
     assert "rotator, version" in output_of(host, "rotator --version")
@@ -78,14 +118,15 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     first = host.wait_for_key("billing")
     assert host.sandbox.account.works(key_hash(first)), "the key from the quickstart"
     machine.run("tar", "-cPf", "/opt/kept.tar", "/etc/rotator", *INSTALLED)
+    set_up_monitoring_and_pass_the_checklist(host, receiver, tmp_path)
+    rehearsed = host.wait_for_key("billing", other_than=first)
     host.follow(host.remaining_blocks, until="rotator status")
-    second = host.wait_for_key("billing", other_than=first)
+    second = host.wait_for_key("billing", other_than=rehearsed)
     assert host.sandbox.account.works(key_hash(second))
     assert "billing-api" in output_of(host, "rotator status")
     known = machine.run("rotator", "status", "--json").stdout
     assert key_hash(first) in known, "the quickstart's key is not forgotten"
     host.follow(host.remaining_blocks, until="systemctl reload")
-    host.follow(host.remaining_blocks, until="systemctl restart")
     host.follow(host.remaining_blocks, until="pip install")
     assert machine.property("ActiveState") == "active"
     host.follow(host.remaining_blocks, until="systemctl disable")

@@ -163,11 +163,13 @@ def test_the_readme_the_overview_the_site_and_the_command_show_the_same_parts() 
         for title, entries in group.items()
         for entry in entries
     ]
-    assert listed == [
+    # The path for Vault also leads through pages of other parts, and returns to some of its own.
+    linked = dict.fromkeys(
         (section.title, file)
         for section in overview.sections()
-        for file in re.findall(r"\]\((.+\.md)\)", section.body)
-    ]
+        for file in re.findall(r"\]\(([\w-]+\.md)", section.body)
+    )
+    assert listed == [link for link in linked if link in listed]
     in_readme = re.findall(r"\[(.+?)\]", part("README.md", "## Documentation\n\n"))
     assert in_readme == list(dict(listed))
 
