@@ -69,6 +69,25 @@ def to_retiring_key(
     )
 
 
+_UNCONFIRMED_DISABLE = "unconfirmed_disable"
+"""The entry of `Ledger.extensions` that has a served key's hash while the key is being disabled."""
+
+
+def is_disable_unconfirmed(ledger: Ledger, key: str) -> bool:
+    """Return whether rotator began to disable a served key, but has not recorded a success.
+
+    The key may then have worked long after `Deactivation.at`, so its quarantine has not begun.
+    """
+    return (ledger.extensions or {}).get(_UNCONFIRMED_DISABLE) == key
+
+
+def _set_unconfirmed_disable(ledger: Ledger, key: str | None) -> Ledger:
+    extensions = {**(ledger.extensions or {}), _UNCONFIRMED_DISABLE: key}
+    if key is None:
+        del extensions[_UNCONFIRMED_DISABLE]
+    return replace(ledger, extensions=extensions or None)
+
+
 def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledger:
     """Return the ledger with its served key, if any, retiring. A borrowed key is only forgotten.
 
@@ -80,7 +99,8 @@ def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledge
     if ledger.served.is_read_only:
         return replace(ledger, served=None)  # the installation that owns the key retires it
     entry = to_retiring_key(ledger.served, ledger.secret, since=since, why=why)
-    if ledger.paused is not None and entry.disable_claimed and why is Reason.WITHDRAWN:
+    is_disabled = entry.disable_claimed and not is_disable_unconfirmed(ledger, entry.hash)
+    if ledger.paused is not None and is_disabled and why is Reason.WITHDRAWN:
         # The key was disabled while it was still served, so its quarantine began back then.
         entry = replace(entry, since=min(since, ledger.paused.at), disabled_at=ledger.paused.at)
     return replace(ledger.with_retiring_key(entry), served=None)
@@ -343,7 +363,8 @@ class AcquireClaim:
             return self.mark_compromised.apply(ledger)
         if self.claim.key is not None and self.claim.kind is ClaimKind.DISABLE:
             if ledger.served is not None and ledger.served.hash == self.claim.key:
-                return replace(ledger, served=replace(ledger.served, disable_claimed=True))
+                ledger = replace(ledger, served=replace(ledger.served, disable_claimed=True))
+                return _set_unconfirmed_disable(ledger, self.claim.key)
             # A new disable means that the key works now, whatever was recorded earlier.
             still_enabled = {"disabled_at": None, "enabled_by_hand": False}
             return _update_retiring_key(
@@ -669,6 +690,8 @@ class RecordKeyDisabled:
         """
         failure = _get_remaining_failure(ledger, ledger.find_retiring_key(self.key))
         ledger = replace(ledger, claim=None, failure=failure)
+        if is_disable_unconfirmed(ledger, self.key):
+            ledger = _set_unconfirmed_disable(ledger, None)
         served, paused = ledger.served, ledger.paused
         if paused is not None and served is not None and served.hash == self.key:
             paused = replace(paused, at=max(paused.at, self.at))
@@ -907,6 +930,8 @@ class SetDeactivation:
         # Keep the lock, which another process may have set since this edit was built.
         if deactivation is not None and previous is not None and previous.locked:
             deactivation = replace(deactivation, locked=True)
+        if deactivation is None:
+            ledger = _set_unconfirmed_disable(ledger, None)
         return replace(ledger, paused=deactivation)
 
 

@@ -92,6 +92,8 @@ def _describe_deactivation_source(snapshot: Snapshot, deactivation: Deactivation
     if not deactivation.by:
         return ""
     resume_hint = f"To lift the suspension, run `rotator customer resume {snapshot.target.name}`."
+    if deactivation.why is Reason.ENDED:
+        resume_hint += " That command also reopens the customer's access, which has ended."
     if deactivation.locked:
         return f"{deactivation.by} suspended it with a lock, which overrides the customer list. {resume_hint}"
     return f"{deactivation.by} suspended it manually, and the customer list does not show that yet. {resume_hint}"
@@ -109,7 +111,7 @@ def _plan_key_deactivation(
 
     An old key that is already disabled or has expired is only recorded as disabled. An unobserved
     key is looked up first. A deleted key, or a served key that is already invalid, gets an idle
-    plan.
+    plan, unless rotator's own disable of the served key has yet to be recorded.
     """
     lookup = snapshot.find_lookup(key.hash)
     if lookup is None:
@@ -121,7 +123,8 @@ def _plan_key_deactivation(
         # Thousands of customers may end at the same midnight, and must not delay urgent work.
         is_urgent = deactivation.why is not Reason.ENDED
         return Plan(deactivation.why, DeactivateKey(claim), urgent=is_urgent)
-    if lookup.key is None or isinstance(key, ServedKey):
+    is_unconfirmed = edits.is_disable_unconfirmed(snapshot.ledger, key.hash)
+    if lookup.key is None or (isinstance(key, ServedKey) and not is_unconfirmed):
         # Retirement confirms that a missing old key was deleted. A served key may have been
         # disabled manually, and recording that as rotator's disable would enable it on resume.
         return Plan(deactivation.why)

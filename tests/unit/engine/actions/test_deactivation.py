@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import replace
 from datetime import timedelta
 
@@ -18,7 +19,7 @@ from tests.support.engine.access import ROTATED, set_access, working_keys
 from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.support.engine.invariants import BrokenInvariantError
 from tests.support.engine.watcher import Watcher
-from tests.support.fakes.faults import Kind, nth
+from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers
 
 LEDGER = f"{FakeLedgers.prefix}targets/app"
@@ -114,6 +115,60 @@ def test_after_the_quarantine_nothing_is_left_of_a_target_that_ended() -> None:
     set_access(harness, AccessState.ACTIVE)
     harness.run()
     assert working_keys(harness) == {harness.served_hash()}
+
+
+def end_while_disables_fail() -> EngineHarness:
+    """Return a harness whose target ended over a quarantine ago, and whose key still works."""
+    policy = replace(POLICY, every=timedelta(days=30))
+    harness = EngineHarness(targets=(replace(target(), policy=policy),))
+    harness.run(full=True)
+    set_access(harness, AccessState.ENDED)
+    harness.faults.choose = lambda _service, name, _: Kind.ERROR if name == "disable" else None
+    harness.run_for(POLICY.quarantine + timedelta(minutes=1))
+    assert working_keys(harness)
+    harness.faults.choose = lambda *_: None
+    return harness
+
+
+@pytest.mark.parametrize("is_field_removed", [False, True])
+@pytest.mark.parametrize("cause", ["crash", "failed ledger write", "console"])
+def test_an_ended_targets_key_gets_a_whole_quarantine_after_an_unrecorded_disable(
+    cause: str, is_field_removed: bool
+) -> None:
+    harness = end_while_disables_fail()
+    (key,) = working_keys(harness)
+    if cause == "console":
+        harness.account.keys[key] = replace(harness.account.keys[key], disabled=True)
+    else:
+        kind = Kind.DIE_BEFORE if cause == "crash" else Kind.ERROR
+        harness.faults.choose = nth("vault.write_ledger", 2, kind)  # the first write is the claim
+        with contextlib.suppress(ProcessDeath):
+            harness.run()
+        harness.process.boot()
+        assert harness.ledger().claim is not None
+    assert not working_keys(harness)
+    if is_field_removed:
+        harness.vault.put(PATH, {"OTHER": "stays"})
+    harness.run_for(POLICY.quarantine - timedelta(minutes=1))
+    assert key in harness.account.keys
+    harness.run_for(POLICY.quarantine)
+    assert not harness.account.keys
+
+
+def test_a_failed_disable_does_not_make_a_later_resume_undo_a_manual_disable() -> None:
+    harness = end_while_disables_fail()
+    (key,) = working_keys(harness)
+    set_access(harness, AccessState.ACTIVE)
+    harness.run_for(timedelta(days=3))  # until no disable can be in flight
+    harness.run()
+    assert not harness.ledger().served.disable_claimed
+    harness.exempt_keys.add(key)
+    harness.account.keys[key] = replace(harness.account.keys[key], disabled=True)
+    for access in (AccessState.SUSPENDED, AccessState.ACTIVE):
+        set_access(harness, access)
+        harness.run(full=True)
+    assert harness.served_hash() == key
+    assert not working_keys(harness)
 
 
 def test_ending_a_target_writes_no_field_that_an_earlier_release_rejects() -> None:
