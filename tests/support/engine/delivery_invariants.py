@@ -58,7 +58,10 @@ from tests.support.fakes.vault import FakeLedgers
 Document = Mapping[str, Any] | None
 
 _REPEAT_WITHIN = timedelta(minutes=2)
-"""How long an undisturbed process may take to notice that its delivery was overtaken."""
+"""How long an undisturbed process may take to notice that its delivery was overtaken.
+
+It counts from the end of that delivery's last hook, because a process reads nothing during a hook.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +113,8 @@ class DeliveryChecker:
         self._after_hook: dict[tuple[str, str], Document] = {}
         self._in_file_since: dict[str, dict[str, datetime]] = {}
         self._started_at: dict[tuple[str, str], datetime] = {}
+        self._running_hooks: set[tuple[str, str]] = set()
+        self._hook_ended_at: dict[tuple[str, str], datetime] = {}
         self._last_steps: dict[tuple[str, str], _Step] = {}
         self._awaiting_restart: dict[str, _Step] = {}
         self._decoded: dict[int, tuple[Document, Ledger | None]] = {}
@@ -167,8 +172,15 @@ class DeliveryChecker:
             self._known[holder][target] = document
             self._after_hook.pop((holder, target), None)
 
-    def record_hook_end(self, holder: str, name: str) -> None:
-        """Record what a target's ledger says when a process's hook ends."""
+    def record_hook_start(self, holder: str, key_hash: str) -> None:
+        """Record that a process starts a hook that delivers a key."""
+        self._running_hooks.add((holder, key_hash))
+
+    def record_hook_end(self, holder: str, name: str, key_hash: str) -> None:
+        """Record when a process's hook ends, and what the target's ledger says then."""
+        if (holder, key_hash) in self._running_hooks:
+            self._running_hooks.remove((holder, key_hash))
+            self._hook_ended_at[holder, key_hash] = self._now()
         self._after_hook[holder, name] = self._document(name)
 
     def record_step(self, holder: str, name: str, destination: str, key_hash: str) -> None:
@@ -315,7 +327,10 @@ class DeliveryChecker:
         """Return whether a step was overtaken, and its process has had no chance to correct it."""
         if step is None or step.key == served or not step.is_overtaken:
             return False
-        return self._had_no_chance(step)
+        delivery = (step.holder, step.key)
+        ended_at = self._hook_ended_at.get(delivery, step.applied_at)
+        is_busy = delivery in self._running_hooks or self._now() - ended_at < _REPEAT_WITHIN
+        return is_busy or self._had_no_chance(step)
 
     def _had_no_chance(self, step: _Step) -> bool:
         """Return whether a step is recent, or its process has crashed or suffered a fault since."""
@@ -361,13 +376,14 @@ class _WatchedHooks(FakeHooks):
 
     def run(self, hook: HookInfo, facts: Mapping[str, str], key: Secret | None = None) -> None:
         name = facts["target"]
+        key_hash = facts.get("key", "") if key is None else key.sha256()
         if hook.on is HookEvent.PUBLISHED:
-            key_hash = facts["key"] if key is None else key.sha256()
             self._checker.check_not_leaked(self._holder, name, key_hash, has_key=hook.is_push)
+            self._checker.record_hook_start(self._holder, key_hash)
         try:
             super().run(hook, facts, key)
         finally:
-            self._checker.record_hook_end(self._holder, name)
+            self._checker.record_hook_end(self._holder, name, key_hash)
 
     def apply(self, hook: HookInfo, target: str, key: Secret | None) -> None:
         if key is not None:
