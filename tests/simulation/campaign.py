@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import multiprocessing
 import re
 import sys
@@ -18,6 +17,7 @@ import pytest
 from rotator.core.ledger.codec import decode_ledger
 from rotator.core.ledger.model import Ledger
 from rotator.engine.observation import ledgers
+from tests.simulation.logs import checked_logging
 from tests.simulation.run import Simulation
 from tests.simulation.scenario import (
     ALL_CELLS,
@@ -162,19 +162,15 @@ def _run_batches(seeds: range, workers: int) -> Iterator[Totals]:
 
 def run_batch(seeds: range) -> Totals:
     """Run one batch of seeds in this process."""
-    logging.disable(logging.CRITICAL)
     totals, started = Totals(), time.process_time()
-    try:
-        for seed in seeds:
-            sim, error = run_scenario(generate_scenario(seed))
-            totals.add_run(sim)
-            if error is not None:
-                should_shrink = len(totals.failures) < MAX_SHRUNK_PER_BATCH
-                totals.failures.append(
-                    failure_report(seed) if should_shrink else _format_failure(seed, error)
-                )
-    finally:
-        logging.disable(logging.NOTSET)
+    for seed in seeds:
+        sim, error = run_scenario(generate_scenario(seed))
+        totals.add_run(sim)
+        if error is not None:
+            should_shrink = len(totals.failures) < MAX_SHRUNK_PER_BATCH
+            totals.failures.append(
+                failure_report(seed) if should_shrink else _format_failure(seed, error)
+            )
     totals.cpu = time.process_time() - started
     return totals
 
@@ -183,7 +179,7 @@ def run_scenario(scenario: Scenario) -> tuple[Simulation, Exception | None]:
     """Run one scenario. Return the simulation, and the exception that ended it or None."""
     sim, decode = Simulation(scenario), _memoized_decoder()
     try:
-        with pytest.MonkeyPatch.context() as patched:
+        with pytest.MonkeyPatch.context() as patched, checked_logging(scenario.seed):
             for module in (ledgers, invariants):
                 patched.setattr(module, "decode_ledger", decode)
             sim.run()

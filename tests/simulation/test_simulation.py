@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from rotator.core.planner import plan as planning
 from rotator.core.target import KeySettings
 from rotator.events import KeyCreate, Result
 from tests.simulation.campaign import FULL_COVERAGE_SEEDS, Totals, run, run_scenario
+from tests.simulation.logs import LOGGED_ONE_IN
 from tests.simulation.scenario import (
     ALL_CELLS,
     ALL_CONDITIONS,
@@ -37,10 +39,8 @@ MAX_EMPTY_CELLS = 25
 """How many of the roughly 700 combinations of step and fault 1,000 runs may miss by chance."""
 
 DIGESTS = """
-import logging
 from tests.simulation.campaign import run_scenario
 from tests.simulation.scenario import generate_scenario
-logging.disable(logging.CRITICAL)
 print([run_scenario(generate_scenario(seed))[0].digest() for seed in range(3)])
 """
 
@@ -182,6 +182,24 @@ def test_a_leaked_key_that_is_enabled_after_its_rollback_has_ended_is_disabled_a
     assert broken is None
     (key,) = sim.checker.enabled_after_rollback
     assert not sim.account.accepts(key)
+
+
+def test_an_overtaken_push_is_repeated_after_a_slow_restart_hook_has_ended() -> None:
+    assert run_scenario(generate_scenario(1798684500629))[1] is None
+
+
+@pytest.mark.parametrize(
+    ("message", "extra", "error"),
+    [("%d keys", {}, "failed to log at"), ("%s keys", {"name": "app"}, "overwrite 'name'")],
+)
+def test_a_logging_error_fails_a_seed_that_logs(message, extra, error, monkeypatch) -> None:
+    def log(*_):
+        logging.getLogger("rotator.engine").debug(message, "two", extra=extra)
+
+    scenario = replace(generate_scenario(LOGGED_ONE_IN), injections=())
+    assert run_scenario(scenario)[1] is None
+    monkeypatch.setattr(planning, "assert_invariants", log)
+    assert error in str(run_scenario(scenario)[1])
 
 
 def test_seeds_that_aim_at_the_lookup_of_the_management_key_reach_it() -> None:
