@@ -398,7 +398,8 @@ def test_a_role_that_vault_has_locked_is_named_and_the_runbook_unlocks_it(
     assert "Vault may have locked the role" in result.output
 
     (tmp_path / "role-id").write_text(role_id["data"]["role_id"])
-    recipe = blocks("runbook.md", "Vault rejects rotator's login")[0].replace("approle", role.mount)
+    recipe = blocks("runbook.md", "Vault rejects rotator's login")[-1]
+    recipe = recipe.replace("approle", role.mount)
     environment = {
         "PATH": f"{vault_binary.parent}:{os.environ['PATH']}",
         "HOME": str(tmp_path),
