@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import TypeVar, get_args
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeVar, get_args, get_origin
 
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from rotator.config.schema import ConfigTable
+from rotator.config.schema import ConfigTable, SecretSource
 from rotator.config.toml_positions import BARE_KEY, KeyPath, find_line, index_key_lines
 from rotator.core.formatting import format_suggestion
 from rotator.redaction import redact_bytes
@@ -55,11 +55,13 @@ class ConfigProblem:
         message: what is wrong and how to fix it. The message must not contain a secret.
         is_warning: marks a problem from `validate_table` that does not make the configuration
             invalid.
+        is_unknown_key: whether the key's table has no such setting.
     """
 
     path: KeyPath
     message: str
     is_warning: bool = False
+    is_unknown_key: bool = False
 
 
 def format_problems(problems: Sequence[ConfigProblem], document: str, file: str) -> tuple[str, ...]:
@@ -98,7 +100,40 @@ def unknown_key_problem(path: KeyPath, known_keys: Iterable[str]) -> ConfigProbl
     """Return the problem for an unknown key, with a similar key or the valid keys as a hint."""
     known_keys = sorted(known_keys)
     hint = format_suggestion(str(path[-1]), known_keys) or f"valid keys: {', '.join(known_keys)}"
-    return ConfigProblem(path, f"unknown key; {hint}")
+    return ConfigProblem(path, f"unknown key; {hint}", is_unknown_key=True)
+
+
+def name_right_tables(
+    problem: ConfigProblem, models: Mapping[str, type[ConfigTable]]
+) -> ConfigProblem:
+    """If an unknown key is a setting of other tables, name them. `models` are the top-level tables.
+
+    The original hint stays, because a key such as `path` may be a wrong name in the right table.
+    """
+    # In `auth`, the key may be in the right table, but belong to another method.
+    if not problem.is_unknown_key or problem.path[-2:-1] == ("auth",):
+        return problem
+    key = str(problem.path[-1])
+    headers = dict.fromkeys(
+        f"[[{table}]]" if table in ("target", "group", "hook") else f"[{table}]"
+        for name, model in models.items()
+        for table in _find_tables_with(key, "policy.NAME" if name == "policy" else name, model)
+    )
+    if not headers and key != "instance":
+        return problem
+    place = f"in {' or '.join(headers)}" if headers else "above the first table"
+    return replace(problem, message=f"belongs {place}. Here it is an {problem.message}")
+
+
+def _find_tables_with(key: str, table: str, model: type[ConfigTable]) -> Iterator[str]:
+    """Yield the dotted names of the tables, at or below `table`, that have the setting `key`."""
+    for name, field in model.model_fields.items():
+        if name == key:
+            yield table
+        suffix = ".NAME" if get_origin(field.annotation) is Mapping else ""
+        for nested in iter_table_models(field.annotation):
+            if nested is not SecretSource:
+                yield from _find_tables_with(key, f"{table}.{name}{suffix}", nested)
 
 
 def validate_table(

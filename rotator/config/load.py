@@ -17,6 +17,7 @@ from rotator.config.errors import (
     ConfigProblem,
     TableT,
     format_problems,
+    name_right_tables,
     unknown_key_problem,
     validate_table,
 )
@@ -231,7 +232,7 @@ def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
         raise ConfigurationError((f"{source}{_describe_syntax_error(text, error)}",)) from None
     try:
         builder = _ConfigBuilder(document, source)
-        problems = builder.problems
+        problems = [name_right_tables(problem, TABLE_MODELS) for problem in builder.problems]
         # Dropping an entry can invalidate another (a target that uses a dropped policy), so
         # repeat until the rest is valid. Only the original problems are reported.
         while forgiving and builder.problems and _drop_invalid_entries(document, builder.problems):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import tomllib
 from dataclasses import fields
+from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Any, get_args
 
@@ -57,7 +58,7 @@ def parse_commented_settings(text: str) -> dict[str, Any]:
 def test_the_example_loads_without_warnings() -> None:
     config = load(EXAMPLE)
     assert config.warnings == ()
-    assert [target.policy for target in config.targets] == [RotationPolicy()]
+    assert [target.policy for target in config.targets] == [RotationPolicy(grace=timedelta(days=4))]
 
 
 @pytest.mark.parametrize("key", SCHEMA)
@@ -75,7 +76,8 @@ def test_the_example_has_every_key_with_its_default(key: str) -> None:
         not field.is_required() and field.get_default(call_default_factory=True) is not None
     )
     # Only root can create the default audit file, and a copy of the example must work for any user.
-    if has_default and key != "audit.path":
+    # The grace period is the one that `init` writes, which covers a long weekend.
+    if has_default and key not in ("audit.path", "policy.NAME.grace"):
         assert equals_default(field, value)
 
 

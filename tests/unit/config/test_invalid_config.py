@@ -79,6 +79,19 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     "an unknown key like no other": (
         change("[daemon]", "[daemon]\nzzz = 1"), 12, "daemon.zzz", "valid keys: adopt_over",
     ),
+    "a policy's setting in a target": (
+        GOOD + 'grace = "4d"\n', 25, "target[1].grace", "belongs in [policy.NAME]. Here",
+    ),
+    "a key's setting in a target": (
+        GOOD + 'guardrail = "x"\n', 25, "target[1].guardrail",
+        "belongs in [target.key] or [group.key] or [group.plan.NAME].",
+    ),
+    "a target's setting in a policy": (
+        change('every = "7d"', "files = []"), 14, "policy.fast.files", "belongs in [[target]].",
+    ),
+    "the instance in a table": (
+        GOOD + 'instance = "prod"\n', 25, "target[1].instance", "belongs above the first table",
+    ),
     "no vault at all": (
         re.sub(r"\[vault\].*?\n\n", "", GOOD, flags=re.DOTALL), 0, "vault", "[vault] is required",
     ),

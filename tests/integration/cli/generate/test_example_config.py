@@ -2,9 +2,36 @@
 
 from __future__ import annotations
 
+import os
+import re
+import subprocess
 from datetime import timedelta
 
 import pytest
+
+from rotator.config import load
+from tests.support.command_line import run_cli
+from tests.support.paths import ROOT
+from tests.support.servers.vault_server import VaultServer
+
+
+def test_init_agrees_with_the_example_after_its_vault_command(stand, vault_binary):
+    example = ROOT / "config.example.toml"
+    (command,) = re.findall(r"`vault (.+?)`", example.read_text())
+    file = stand.folder / "config.toml"
+    with VaultServer(vault_binary) as vault:  # A new engine would affect a shared server's tests.
+        env = {
+            "VAULT_ADDR": vault.address,
+            "VAULT_TOKEN": vault.root_token,
+            "OPENROUTER_MANAGEMENT_KEY": stand.sandbox.management_key,
+        }
+        subprocess.run([vault_binary, *command.split()], env={**os.environ, **env}, check=True)
+        options = ("--yes", "--base-url", stand.sandbox.openrouter_url)
+        result = run_cli("--config", file, "init", *options, "secret/apps/billing", env=env)
+    assert result.exit_code == 0, result.output
+    for config in map(load, (file, example)):
+        assert config.vault.state == f"rotator/{config.instance}"
+    assert load(file).targets[0].policy == load(example).targets[0].policy
 
 
 @pytest.mark.usefixtures("fixed_date", "instant_sleep")
@@ -17,7 +44,8 @@ def test_a_copy_with_short_periods_takes_an_existing_key_to_its_deletion(stand, 
         'file = "/run/secrets/management-key"': 'env = "STAND_MANAGEMENT_KEY"',
         'file = "/run/secrets/vault-token"': 'env = "STAND_VAULT_TOKEN"',
         'every = "30d"': 'every = "1m"',
-        'grace = "24h"': 'grace = "10s"',
+        '"rotator/prod"': '"secret/rotator"',  # the simulated Vault has only one engine
+        'grace = "4d"': 'grace = "10s"',
     }.items():
         assert sample in text
         text = text.replace(sample, value)
