@@ -45,10 +45,10 @@ if TYPE_CHECKING:
 
 COMMAND_SECTIONS = {
     "Common commands": {
+        "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
         "add": ("add.command", "Rotate an application's key, and deliver each new key."),
         "remove": ("remove", "Stop rotating an application's key, or revoke its keys."),
         "service": ("service", "Run rotator every 15 minutes, with systemd, launchd or cron."),
-        "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
         "status": ("status", "Show each target's key, next rotation and problems."),
         "rotate": ("rotate", "Replace a target's key now, regardless of the schedule."),
         "leaked": ("leaked.command", "Identify leaked keys, replace them and revoke them."),
@@ -433,8 +433,11 @@ def cli(ctx: click.Context, path: Path, log_level: str | None) -> None:
 
     \b
     Examples:
+      rotator init                 # with Vault: find your keys
+      rotator run                  # run the daemon
+      rotator docs index vault-and-servers   # install it as a service
       rotator add ~/billing/.env --restart 'docker compose up -d'
-      rotator service install      # rotate keys on a schedule
+      rotator service install      # without a daemon: run on a schedule
       rotator status               # show each key and any problem
       rotator leaked               # replace and revoke a leaked key
 

@@ -46,6 +46,11 @@ NOT_STARTED = RunDescription(
     "rotator ", "has not run yet", "to rotate keys on a schedule, run `rotator service install`"
 )
 """For a new installation. It has no old keys yet, so this is advice and not a warning."""
+VAULT_RUN_ADVICE = (
+    "start the daemon with `rotator run`, or as a service (`rotator docs index vault-and-servers`). "
+    "To schedule runs without a daemon, run `rotator service install`"
+)
+"""With Vault, this replaces the advice for a missing or overdue run, which suits one machine."""
 LEGACY_DAEMON_WARNING = (
     "there is no record of `rotator run`, but daemons of 0.3.0 or earlier leave no record, so one may be running: "
     "stop it first, with `systemctl stop rotator` or `kubectl -n rotator scale deployment rotator --replicas 0`"

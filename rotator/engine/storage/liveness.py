@@ -16,6 +16,7 @@ from rotator.core.model.liveness import (
     LIVENESS_INTERVAL,
     NO_RUN,
     NOT_STARTED,
+    VAULT_RUN_ADVICE,
     LastRun,
     RunDescription,
 )
@@ -176,11 +177,12 @@ def mark_daemon_stopped(context: Context) -> None:
 
 
 def read_last_run(
-    ledgers: LedgerStore, rules_digest: str
+    ledgers: LedgerStore, rules_digest: str, *, uses_vault: bool = False
 ) -> tuple[LastRun | None, RunDescription] | None:
     """Return the liveness record and a message that describes it.
 
     `rules_digest` is the digest of the caller's configuration, to compare with the record's.
+    `uses_vault` only selects the advice.
 
     Returns:
         None if the read fails. The record in the pair is None if no run is known: keys are then
@@ -189,12 +191,16 @@ def read_last_run(
     try:
         record = ledgers.read(LIVENESS_DOCUMENT)
         if (last_run := _decode_last_run(record)) is not None:
-            return last_run, last_run.describe(record.vault_time, rules_digest)
-        is_set_up = ledgers.read(INSTALLATION_DOCUMENT).version
-        return None, NO_RUN if is_set_up else NOT_STARTED
+            description = last_run.describe(record.vault_time, rules_digest)
+        else:
+            is_set_up = ledgers.read(INSTALLATION_DOCUMENT).version
+            description = NO_RUN if is_set_up else NOT_STARTED
     except ServiceError:
         # The caller's other reads fail too, and report the error.
         return None
+    if uses_vault and (last_run is None or last_run.is_stale(record.vault_time)):
+        description = replace(description, advice=VAULT_RUN_ADVICE)
+    return last_run, description
 
 
 def _decode_last_run(record: LedgerRecord) -> LastRun | None:

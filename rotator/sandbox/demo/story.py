@@ -30,10 +30,11 @@ STAGE_LABELS = {"look": "drain", "disable": "disabling", "delete": "deleting"}
 """The labels for the short intermediate stages of an old key, which the legend does not explain."""
 
 NEXT_STEPS = (
-    "Next steps (`rotator docs quickstart`; without an account, `rotator sandbox`):",
-    "  rotator add FILE          rotate the key in an application's file",
+    "Next steps with Vault (service guides: `rotator docs index vault-and-servers`):",
+    "  rotator init              find your keys, and write the configuration",
     "  rotator selftest          check rotator against your account",
-    "  rotator service install   rotate keys on schedule",
+    "  rotator run               run the daemon",
+    "Without Vault, see `rotator docs quickstart`; to practice, `rotator sandbox`.",
 )
 
 

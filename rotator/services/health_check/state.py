@@ -73,10 +73,14 @@ def check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
     A problem is only a warning, because the operator may run rotator manually, without a daemon.
     A new installation gets advice without a warning. Yields nothing if the record cannot be read.
     """
-    if (last_run := read_last_run(runtime.ledgers, runtime.config.rules)) is None:
+    uses_vault = runtime.config.vault is not None
+    last_run = read_last_run(runtime.ledgers, runtime.config.rules, uses_vault=uses_vault)
+    if last_run is None:
         return
     record, description = last_run
-    is_new = description is NOT_STARTED or (record is None and _has_only_imported_keys(runtime))
+    is_new = description.state == NOT_STARTED.state or (
+        record is None and _has_only_imported_keys(runtime)
+    )
     if record is None:
         description = add_schedule_advice(runtime.config.source, description)
     hint = description.advice

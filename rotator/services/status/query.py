@@ -80,7 +80,7 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
     validate_target_names(config, names)
     with open_runtime(config, Mode.PLAN if request.preview else Mode.STATUS, caller) as runtime:
         quota = check_write_quota(runtime.ledgers, config.openrouter.writes_per_day)
-        liveness = read_last_run(runtime.ledgers, config.rules)
+        liveness = read_last_run(runtime.ledgers, config.rules, uses_vault=config.vault is not None)
         if liveness is not None and liveness[0] is None:
             # Rarely needed, and importing the schedulers would slow down `status` and `rotate`.
             from rotator.services.schedule.lookup import add_schedule_advice
@@ -149,7 +149,13 @@ def _add_stopped_schedule(config: Config, status: StatusReport) -> StatusReport:
     # Imported here for the same reason as `add_schedule_advice`.
     from rotator.services.schedule.stopped import find_stopped_schedule
 
-    problem = find_stopped_schedule(config.source, status.last_run[0], late_targets, status.now)
+    problem = find_stopped_schedule(
+        config.source,
+        status.last_run[0],
+        late_targets,
+        status.now,
+        uses_vault=config.vault is not None,
+    )
     return replace(status, stopped_schedule=problem)
 
 

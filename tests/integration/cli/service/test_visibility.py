@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -38,6 +39,19 @@ def test_a_missing_or_stale_record_names_the_command(stand, machine) -> None:
         assert ADVICE in last_run_check(stand)["hint"]
 
 
+def test_with_vault_the_daemon_and_its_guides_come_first(stand, machine) -> None:
+    stale = LastRun(stand.sandbox.vault.now() - timedelta(days=3), "web-1")
+    guides = "docs index vault-and-servers"
+    for record in ({}, stale.to_json()):
+        stand.sandbox.vault.write(f"rotator/{LIVENESS_DOCUMENT}", record)
+        for command in ("check", "plan", "status", "--help"):
+            before, _, _ = stand.call(command).stdout.partition("service install")
+            assert re.search(f"rotator run.*rotator {guides}", before, re.DOTALL), command
+        assert last_run_check(stand)["warning"] == bool(record)
+    assert re.search(f"{guides}.*rotator selftest.*rotator run", "".join(NEXT_STEPS))
+    assert "install-systemd" in stand.call(*guides.split()).stdout
+
+
 def test_an_installed_schedule_is_named_before_its_first_run(embedded, machine) -> None:
     embedded.call("rotate", "--all")
     embedded.call("service", "install", "--yes")
@@ -51,7 +65,7 @@ def test_add_names_the_command_until_a_schedule_is_installed(embedded, machine) 
     file.write_text(f"OPENROUTER_API_KEY={embedded.make_key()}\n")
     steps = embedded.call("add", str(file), "--yes").stdout
     quickstart = "".join(blocks("quickstart.md"))
-    for text in (steps, quickstart, "".join(NEXT_STEPS)):
+    for text in (steps, quickstart):
         assert text.index(" selftest") < text.index(" service install")
     check = embedded.call("check", "--strict")
     assert (check.exit_code, ADVICE in check.stdout) == (0, True), check.output
