@@ -31,7 +31,7 @@ from rotator.core.formatting import (
 )
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
-from rotator.core.target import SecretRef
+from rotator.core.target import AccessState, SecretRef
 from rotator.services.customers.changes import MassStop, require_customer_ref
 from rotator.services.customers.suspension import (
     SUSPENDED_SETTINGS,
@@ -64,6 +64,8 @@ def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool)
         for line in islice(_describe_changes(request, result.changes), _MAX_EXPLANATIONS):
             print_terminal_hint(line)
         _explain_resume(outcomes)
+    if request.is_resume:
+        _warn_of_reopened_access(group, result.changes)
     return outcomes_exit_code(outcomes, management_key_rejected=result.management_key_rejected)
 
 
@@ -222,6 +224,20 @@ def _format_settings(group: Group, customer: Customer, names: Collection[str]) -
         **customer.schedules,
     }
     return ", ".join(f"{name} {value}" for name, value in values.items() if name in names)
+
+
+def _warn_of_reopened_access(group: Group, changes: Iterable[CustomerChange]) -> None:
+    """Name the resumed customers who had ended, such as a trial that expired during a suspension."""
+    ids = [
+        change.customer
+        for change in changes
+        if change.error is None and change.before and change.before.access is AccessState.ENDED
+    ]
+    if ids:
+        undo = format_command("customer", "end", *(f"{group.name}/{customer}" for customer in ids))
+        warn(
+            f"reopened the access of {format_names(ids)}, which had ended. To undo that, run `{undo}`"
+        )
 
 
 def _explain_resume(outcomes: Iterable[Outcome]) -> None:

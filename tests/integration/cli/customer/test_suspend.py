@@ -220,3 +220,22 @@ def test_status_and_check_say_what_they_skip_in_a_large_group(
     assert status.exit_code == 0
     assert re.search("not checked for pasted .*`rotator status --all`", status.stdout)
     assert "pasted" not in customers.call("status", "--all").stdout
+
+
+@pytest.mark.table
+@pytest.mark.parametrize("options", [(), ("--json",)])
+def test_lifting_a_lock_says_that_it_reopens_an_ended_customer(customers, options):
+    run(customers, "customer", "suspend", "acme", "beta", "--lock")
+    patch(customers, acme={"state": "suspended until 2020-01-07 then ended"})
+    run(customers, "run", "--once")
+    assert "also reopens" in run(customers, "status", "acme")
+    assert "also reopens" not in run(customers, "status", "beta")
+
+    warning = " ".join(
+        customers.call("customer", "resume", "acme", "beta", *options).stderr.split()
+    )
+    assert "reopened the access of acme, which had ended" in warning
+    assert "customer end customers/acme`" in warning
+    assert keys_disabled(customers, "acme", "beta") == [False, False]
+    run(customers, "customer", "end", "customers/acme")
+    assert keys_disabled(customers, "acme", "beta") == [True, False]
