@@ -21,6 +21,7 @@ from tests.applications.model import (
     Target,
     read_active_key,
 )
+from tests.support.engine.incidents import CUT_OFF, classify_incident
 
 DEADLINE = timedelta(days=4 + 7)
 """The grace period that `add` writes, and the default drain deadline."""
@@ -61,6 +62,7 @@ class Checker:
         self._allowances: dict[Application, RestartAllowance] = {}
         self._last_restarts: dict[Application, int] = {}
         self._promised: set[str] = set()
+        self._leaked: set[str] = set()
         self.violations: dict[str, str] = {}
 
     def _report(self, invariant: str, detail: str) -> None:
@@ -73,6 +75,7 @@ class Checker:
             self._report(f"`{command}` succeeds", result.output)
 
     def require_revoked(self, key: str) -> None:
+        self._leaked.add(key_hash(key))
         if self._machine.works(key):
             self._report("a leaked key is revoked", key_hash(key)[:12])
 
@@ -168,6 +171,15 @@ class Checker:
                 self._check_own_keys(application.target, status)
             self.check_restarts(application)
         self._check_old_keys(status)
+        self._check_incidents()
+
+    def _check_incidents(self) -> None:
+        for event in self._machine.read_new_events():
+            if event["event"] != "target.attention":
+                continue
+            kind = classify_incident(event["detail"])
+            if kind and not (kind == CUT_OFF and event["key_hash"] in self._leaked):
+                self._report("no reset or routine rotation is an incident", str(event))
 
     def _list_keys(self, target: Target) -> set[str]:
         return {self._served[target.secret], *self._old_keys.get(target.secret, ())}

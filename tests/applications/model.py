@@ -130,6 +130,7 @@ class Machine:
         self.config = home / ".config/rotator/config.toml"
         self.store = home / ".local/share/rotator"
         self.history: list[str] = []
+        self._events_read = 0
 
     def note(self, text: str) -> None:
         self.history.append(f"day {(self.clock() - START) / timedelta(days=1):.2f}: {text}")
@@ -156,6 +157,13 @@ class Machine:
         """Return the exit code and the document of `status --json`."""
         result = self.rotator("status", "--json")
         return result.exit_code, json.loads(result.stdout.splitlines()[-1])
+
+    def read_new_events(self) -> list[dict]:
+        """Return the audit events since the previous call."""
+        (trail,) = self.home.rglob("audit.jsonl")
+        lines = trail.read_text().splitlines()[self._events_read :]
+        self._events_read += len(lines)
+        return list(map(json.loads, lines))
 
     def create_key(self) -> str:
         """Create a key in the console, and return its plaintext."""

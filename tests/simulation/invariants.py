@@ -59,9 +59,11 @@ from rotator.events import (
     SecretFence,
     SecretPublish,
     StepSettled,
+    TargetAttention,
 )
 from rotator.ports import UnsettledIntent
 from tests.simulation.spend_invariants import SpendChecker
+from tests.support.engine.incidents import CUT_OFF, classify_incident
 from tests.support.engine.invariants import (
     FIELD,
     MAX_READ_AGE,
@@ -918,8 +920,30 @@ class SimulationChecker(InvariantChecker):
             verb = "deactivated" if inactive else "resumed"
             raise BrokenInvariantError(f"{name} is {verb}, although it is {access}")
 
+    def _check_incident(self, event: TargetAttention) -> None:
+        """Check that an operator or a slow application explains an incident about a stopped key."""
+        if (kind := classify_incident(event.detail)) is None:
+            return
+        name = event.target or ""
+        if event.key_hash in self.put_by_operator or name in self._ledger_changed_at:
+            return
+        if kind == CUT_OFF:
+            target = self.all_targets[name]
+            time_to_switch = target.policy.drain.quiet_for if target.files else target.policy.grace
+            is_revoked = name in self._compromised_at or event.key_hash in self.retired_on_request
+            is_successor_gone = (
+                self.serving[name] not in self.account.keys.keys() - self.put_by_operator
+            )
+            if is_revoked or is_successor_gone or self.caches[name] > time_to_switch:
+                return
+        elif event.key_hash in self.console_keys:
+            return  # it came with a limit of its own
+        raise BrokenInvariantError(f"routine work on {name} is an incident: {event.detail}")
+
     def _after_audit_append(self, event: Event) -> None:
         self._count_rotations(event)
+        if isinstance(event, TargetAttention):
+            self._check_incident(event)
         if not isinstance(event, StepSettled) or event.result is not Result.NOT_FOUND:
             return
         writer = next(

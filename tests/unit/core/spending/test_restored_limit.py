@@ -9,6 +9,7 @@ from rotator.core.model.actions import SetKeyLimit
 from rotator.core.planner.incidents import find_incident
 from rotator.core.spending.limits import plan_limits
 from rotator.core.target import KeySettings
+from tests.support.engine.incidents import classify_incident
 from tests.support.samples.builders import MINUTE, NOW, A, B
 from tests.unit.core.spending.builders import key, listing_snapshot
 
@@ -20,6 +21,7 @@ def describe(served, old=None, name="app", **options):
     plan = plan_limits(snapshot)
     assert isinstance(plan.action, SetKeyLimit)
     incident = find_incident(snapshot, plan)
+    assert not incident or classify_incident(incident.detail), "the long runs must recognize it"
     return incident.detail if incident else ""
 
 

@@ -26,6 +26,7 @@ from rotator.engine.reconcile import reconcile
 from rotator.engine.resync import resync
 from rotator.engine.storage.usage_reports import load_usage, read_period_usage
 from rotator.engine.usage import collect_current_usage
+from rotator.events import Phase
 from rotator.sandbox.openrouter import key_hash
 from rotator.secret import Secret
 from rotator.services.account import spend as spend_service
@@ -35,6 +36,7 @@ from rotator.services.remove import workflow
 from rotator.services.remove.keys import decide_keys
 from rotator.services.remove.plan import TargetRemoval
 from tests.support.engine.harness import FIELD, POLICY, operation, target
+from tests.support.engine.incidents import CUT_OFF, LIMIT_LOWERED, classify_incident
 from tests.unit.engine.customers.payment_shop import DAY, PRICES, Customer, PaymentShop
 
 LIMIT = PRICES["free"]
@@ -93,6 +95,7 @@ class AuditedShop(PaymentShop):
         self.closed = {}
         self.closed_rows = {}
         self.deleted_other_keys = set()
+        self.leaked_keys = set()
         self.year.harness.clock.advance(self.rng.randrange(365) * DAY)
         self.create()
 
@@ -171,6 +174,7 @@ class AuditedShop(PaymentShop):
         reconcile(self.context, self.find_target(owner), request=OperatorRequest())
 
     def leak(self, owner):
+        self.leaked_keys.add(self.served(owner))
         stop_leak(operation(self.context, self.find_target(owner)), self.served(owner))
 
     def delete_in_console(self, owner):
@@ -281,6 +285,7 @@ class AuditedShop(PaymentShop):
         snapshots = self.run()
         listing, _ = poll_key_listing(self.context, snapshots)
         self.audit_reports(listing)
+        self.audit_incidents()
         budgets = compute_budget_usages(snapshots, listing, self.year.now)
         for owner in self.owners:
             if owner.is_managed and owner.own_limit:
@@ -297,6 +302,20 @@ class AuditedShop(PaymentShop):
             event()
 
     # --- the audit
+
+    def audit_incidents(self):
+        """Only a leak, or the first limit that rotator gives an adopted key, may stop spending."""
+        trail = self.year.harness.trail
+        adopted = {owner.keys[0] for owner in self.owners}
+        limit_writes = Counter()
+        for at, event in trail.lines:
+            key = event.key_hash
+            if event.name == "key.limit" and event.phase is Phase.INTENT:
+                limit_writes[key] += 1
+            elif event.name == "target.attention" and (kind := classify_incident(event.detail)):
+                is_first_limit = kind == LIMIT_LOWERED and key in adopted and limit_writes[key] == 1
+                is_leak = kind == CUT_OFF and key in self.leaked_keys
+                assert is_first_limit or is_leak, f"false incident at {at}: {event}"
 
     def audit_reports(self, listing):
         now = self.year.now
@@ -382,6 +401,10 @@ class AuditedShop(PaymentShop):
         elif inherits_remainder:  # The documented overshoot of an incomplete history.
             overshoot = spent + self.available(served) - owner.limit
             assert overshoot < owner.spent_late + 0.01, f"overspends: {spent} by {owner}"
+        elif 0 < owner.limit - budget.spent_against_limit < 1e-12 and not budget.is_exhausted:
+            # A sum such as 4.999999999999999 is below the limit, so the next poll after any further
+            # spending stops the keys. That is the documented overshoot.
+            self.done["a rounding error below the limit"] += 1
         else:
             self.done["at the limit"] += 1
             for key in owner.keys:

@@ -19,7 +19,7 @@ def test_reports_and_limits_agree_with_the_charges_while_keys_change_hands(seed)
 
 
 @pytest.mark.table
-@pytest.mark.parametrize("seed", range(FIRST, FIRST + 200) if FULL else (1, 2))
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 200) if FULL else (1, 2, 1798678421))
 def test_each_dollar_is_in_one_row_if_keys_are_adopted_or_deleted_around_a_months_end(seed):
     shop = MonthEndShop(seed)
     for _ in range(16):

@@ -1,0 +1,10 @@
+"""The phrases of the incidents that no reset, top-up or routine rotation may cause."""
+
+LIMIT_LOWERED = "rotator lowered the served key's limit"
+LIMIT_RAISED = "so the key can spend again"
+CUT_OFF = "If that was your application"
+
+
+def classify_incident(detail: str) -> str | None:
+    """Return the phrase that an incident or a `target.attention` event has, or None."""
+    return next((kind for kind in (LIMIT_LOWERED, LIMIT_RAISED, CUT_OFF) if kind in detail), None)
