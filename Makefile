@@ -20,7 +20,7 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools test-tools demo test test-slow test-deployment test-full test-new-vault drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs transcripts pictures format lock dist release clean
+.PHONY: help venv tools test-tools demo test test-slow test-deployment test-full test-new-vault test-clients drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs transcripts pictures format lock lock-clients dist release clean
 
 # --no-compile: Python compiles the modules that are imported, which are a fraction of those installed.
 PIP_INSTALL = $(BIN)/python -m pip install --no-compile --quiet --disable-pip-version-check
@@ -69,7 +69,7 @@ coverage: tools  ## list the lines that `test` and `test-slow` never reach
 
 ##@ Long runs (tests/README.md says when to run each)
 
-test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
+test-full: tools  ## run everything but the deployment and client tests, with whole tables, chaos and all releases
 	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
 
 VAULT_TESTS := tests/contract/test_vault_stores.py tests/integration/adapters/vault \
@@ -77,6 +77,23 @@ VAULT_TESTS := tests/contract/test_vault_stores.py tests/integration/adapters/va
 
 test-new-vault:  ## test the Vault adapter, the policies and a whole rotation with Vault 2.0
 	ROTATOR_TEST_VAULT=2.0 $(MAKE) test-full ARGS="$(VAULT_TESTS)"
+
+CLIENTS := build/clients
+NODE_DIRECTORY = $$($(BIN)/python -c 'from tests.support.programs import find_program; print(find_program("node").parent)')
+NPM = PATH="$(NODE_DIRECTORY):$$PATH" npm --ignore-scripts --no-audit --no-fund --no-update-notifier
+
+test-clients: test-tools $(CLIENTS)/.installed  ## rotate keys under the manual's recipes, with the real client libraries and pm2
+	@$(BIN)/python -m tests.support.programs node
+	$(BIN)/python -m pytest -raP --show-capture=stdout tests/clients $(ARGS)
+
+$(CLIENTS)/.installed: tests/clients/requirements.txt tests/clients/package-lock.json | $(TEST_STAMP)
+	@$(BIN)/python -m tests.support.programs node
+	@echo "==> installing the client libraries into $(CLIENTS)"
+	@$(PYTHON) -m venv --clear $(CLIENTS)
+	@$(CLIENTS)/bin/pip install --no-compile --quiet --disable-pip-version-check --require-hashes -r $<
+	@cp tests/clients/package.json tests/clients/package-lock.json $(CLIENTS)
+	@$(NPM) ci --prefix $(CLIENTS)
+	@touch $@
 
 # Its own virtual environment, created again for each run, so that .venv keeps the locked versions.
 DRIFT := build/drift
@@ -136,13 +153,20 @@ transcripts: tools  ## regenerate the sample output on the pages about Vault, ba
 pictures: transcripts  ## the same, and also docs/images and the README's sample output (needs Chromium)
 	$(BIN)/python -m tests.e2e.browser.pictures
 
+UV_COMPILE = $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-strip-extras --no-emit-index-url
+
 lock: venv  ## resolve the dependencies again and write requirements/*.txt
-	@compile="$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-strip-extras --no-emit-index-url $(ARGS)" && \
+	@compile="$(UV_COMPILE) $(ARGS)" && \
 	UV_CUSTOM_COMPILE_COMMAND="make lock" && export UV_CUSTOM_COMPILE_COMMAND && \
 	echo "==> requirements/run.txt" && $$compile pyproject.toml -o requirements/run.txt && \
 	echo "==> requirements/build.txt" && $$compile --group pyproject.toml:build -o requirements/build.txt && \
 	echo "==> requirements/dev.txt" && $$compile pyproject.toml --group dev -c requirements/run.txt -o requirements/dev.txt && \
 	echo "==> requirements/test.txt" && $$compile pyproject.toml --group test -c requirements/dev.txt -o requirements/test.txt
+
+lock-clients: venv  ## lock the newest client libraries for `make test-clients`
+	@$(BIN)/python -m tests.support.programs node
+	@UV_CUSTOM_COMPILE_COMMAND="make lock-clients" $(UV_COMPILE) --upgrade tests/clients/requirements.in -o tests/clients/requirements.txt
+	@$(NPM) update --prefix tests/clients --package-lock-only --omit-lockfile-registry-resolved
 
 dist:  ## build the package, chart and notes of a release for the image IMAGE (needs helm)
 	@.ci/dist $(IMAGE)

@@ -31,8 +31,8 @@ from tests.support.scenarios.expiring_keys import AdvanceClock
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import ORGANIZATION_ID, Stand
 
-collect_ignore = ["deployment", "e2e/browser"]
-"""These need root and Debian packages. They run only when named, as `make test-deployment` does."""
+collect_ignore = ["clients", "deployment", "e2e/browser"]
+"""These need other packages, or root. They run only when named, as their make targets do."""
 
 # pytest explains a failed `assert` only in test modules, unless a support module is named here.
 pytest.register_assert_rewrite(

@@ -93,6 +93,7 @@ TOOLSETS = {
     "compose": Toolset(
         ("docker-compose",), ("docker-compose=5",), "test-deployment", from_path=False
     ),
+    "node": Toolset(("node", "npm"), ("nodejs=24",), "test-clients", from_path=False),
     # No upper bound: a new Python release should break this project's CI before it breaks users.
     "newest-python": Toolset(("python",), ("python>=3.15",), "test-deployment", from_path=False),
     "actionlint": Toolset(("actionlint",), ("actionlint=1.7",), "test-deployment", from_path=False),
