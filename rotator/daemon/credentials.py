@@ -8,7 +8,7 @@ from datetime import datetime
 
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.core.model import checks
-from rotator.core.model.credential_expiry import ExpiringCredential
+from rotator.core.model.credential_expiry import SHORT_TOKEN_LIFETIME, ExpiringCredential
 from rotator.engine.context import Context
 from rotator.engine.storage.health_record import record_management_key
 from rotator.errors import AuditUnavailableError, ConfigurationError, ServiceError
@@ -27,7 +27,7 @@ def look_up_credentials(
 
     Args:
         key_expires_at: when the management key expires, or None for never or unknown.
-        known: the previous result, whose login is kept if its lookup fails.
+        known: the previous result, whose long-lived login is kept if its lookup fails.
     """
     notifies = runtime.notifier is not None
     if key_expires_at is not None:
@@ -43,4 +43,11 @@ def look_up_credentials(
             yield login
     except (ServiceError, ConfigurationError):
         # The lookup of an expired secret ID fails too, which must not end its alert.
-        yield from (credential for credential in known if credential.name != checks.MANAGEMENT_KEY)
+        yield from filter(_is_long_lived_login, known)
+
+
+def _is_long_lived_login(credential: ExpiringCredential) -> bool:
+    """Exclude a short-lived secret ID, which may be meant to expire once it has obtained a token."""
+    created_at = credential.created_at
+    is_long_lived = created_at is None or credential.expires_at - created_at > SHORT_TOKEN_LIFETIME
+    return is_long_lived and credential.name != checks.MANAGEMENT_KEY

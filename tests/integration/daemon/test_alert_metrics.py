@@ -99,6 +99,25 @@ def test_an_expiring_login_is_counted_without_notify_until_it_is_replaced(
     assert caplog.text.count("Vault secret ID expires") == 1
 
 
+def test_a_secret_id_that_is_only_meant_for_the_start_leaves_no_alert(stand, monkeypatch):
+    lifetime = timedelta(minutes=10)
+    lookups = [ExpiringCredential("Vault secret ID", stand.times(), stand.times() + lifetime, "")]
+
+    def look_up(*_):
+        if not lookups:  # Vault has forgotten the secret ID, but a periodic token keeps working.
+            raise RejectedError("vault", "look up", "unknown")
+        return lookups.pop()
+
+    monkeypatch.setattr(VaultBackend, "look_up_expiring_login", look_up)
+    stand.write([], more=http_server.table())
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        daemon._jobs[Job.RESYNC].join(30)
+        stand.times.advance(2 * lifetime)
+        resync(daemon)
+        assert count_problems(web_views(daemon)[1])["CREDENTIAL_EXPIRING"] == 0
+
+
 def test_the_check_for_alerts_logs_an_unwritable_audit_trail_once(stand, caplog):
     with running(stand) as daemon:
         wait_until_resynced(daemon)
