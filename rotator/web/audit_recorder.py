@@ -44,7 +44,7 @@ class AuditRecorder:
         steps: the number of finished steps, by event name and result.
         rotations: how many times a ledger recorded a new served key.
         failures: how many events could not be written.
-        failing: why the last write or check failed, or None if it succeeded.
+        failing: why the last write or check failed, or None if the trail works again.
         resync: the event of the last complete resync, or None.
     """
 
@@ -58,6 +58,8 @@ class AuditRecorder:
         self.failures = 0
         self.failing: str | None = None
         self.resync: Resync | None = None
+        self._has_last_write_failed = False
+        self._do_checks_miss_failure = False
 
     def append(self, event: Event) -> str:
         """Write an event to the wrapped sink, record the result, and return the line's digest."""
@@ -66,8 +68,14 @@ class AuditRecorder:
         except AuditUnavailableError as error:
             with self._lock:
                 self.failures += 1
+                # A check writes nothing, so it misses a disk quota or a closed pipe. If a check has
+                # passed between two failed writes, only a successful write shows a recovery.
+                if self._has_last_write_failed and self.failing is None:
+                    self._do_checks_miss_failure = True
+                self._has_last_write_failed = True
                 self.failing = redact(str(error))
             raise
+        self._has_last_write_failed = self._do_checks_miss_failure = False
         self.failing = None
         if event.phase is Phase.OUTCOME and not event.op.endswith(f"/{GRACE_STEP}"):
             self._record_outcome(event)
@@ -99,7 +107,8 @@ class AuditRecorder:
         except AuditUnavailableError as error:
             self.failing = redact(str(error))
             raise
-        self.failing = None
+        if not self._do_checks_miss_failure:
+            self.failing = None
 
     def head(self) -> AuditHead:
         """Return the head of the wrapped sink's hash chain."""

@@ -6,7 +6,9 @@ text that the log must contain.
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
 import re
 import uuid
 from datetime import timedelta
@@ -82,13 +84,14 @@ def expiring_secret_id(site, stand, fixture):
         re.sub("(?m)^auth = .*", auth, text).replace("secret/", f"secret/{name}/")
     )
     admin.sys.create_or_update_policy(name, run(stand, "vault-policy"))
-    create_secret_id("230m")
+    create_secret_id("8d")
+    site.step = 12 * HOUR
     yield
-    site.advance(3 * HOUR)
+    site.advance(timedelta(days=7))
     site.expect("RotatorVaultCredentialExpiring")
     # Vault forgets an expired secret ID, while the daemon's token still works.
     admin.write_data(f"{role}/secret-id/destroy", data={"secret_id": file.read_text()})
-    site.advance(HOUR)
+    site.advance(timedelta(days=1))
     yield f"vault write -f {role}/secret-id"
     create_secret_id("30d")
 
@@ -130,6 +133,18 @@ def lost_audit_directory(site, stand, fixture):
     directory.unlink()
     moved.rename(directory)
     run(stand, "audit", "verify", f"{directory}/audit.jsonl")
+
+
+def exceeded_disk_quota(site, stand, fixture):
+    def fail_to_sync(_):
+        raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))
+
+    yield
+    with fixture("monkeypatch").context() as patch:
+        patch.setattr(os, "fsync", fail_to_sync)
+        site.advance(3 * HOUR)
+    yield "quota exceeded"
+    run(stand, "audit", "verify", str(stand.audit))
 
 
 def removed_target(site, stand, fixture):
@@ -204,6 +219,7 @@ INCIDENTS = [
     ("RotatorVaultCredentialExpiring", expiring_secret_id),
     ("RotatorManagementKeyExpiring", expiring_management_key),
     ("RotatorAuditFailing", lost_audit_directory),
+    ("RotatorAuditFailing", exceeded_disk_quota),
     ("RotatorNotificationsFailing", dead_webhook),
     ("RotatorOrphanedKeys", removed_target),
     ("RotatorTargetPastMaxAge", denied_secret),

@@ -237,6 +237,25 @@ def test_steps_and_failures_of_the_audit_trail_are_counted(clock: FakeClock) -> 
     assert value(samples, "rotator_audit_failures_total") == 1
 
 
+def test_a_check_ends_an_audit_failure_unless_writes_keep_failing(clock: FakeClock) -> None:
+    sink = Sink()
+    recorder = sample_recorder(clock, sink)
+    event = recorder.events[0].event
+
+    def fail_writes_and_pass_check() -> float:
+        sink.broken = AuditUnavailableError("Disk quota exceeded")
+        for _ in range(2):
+            with pytest.raises(AuditUnavailableError):
+                recorder.append(event)
+        sink.broken = None
+        recorder.check()
+        return value(scrape(fleet(1), clock, recorder), "rotator_audit_failing")
+
+    assert [fail_writes_and_pass_check() for _ in range(3)] == [0, 1, 1]
+    recorder.append(event)
+    assert fail_writes_and_pass_check() == 0
+
+
 def test_odd_names_do_not_break_the_format(clock: FakeClock) -> None:
     sample = Sample()
     snapshot = healthy_snapshot(0)
