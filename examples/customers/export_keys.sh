@@ -7,7 +7,8 @@ umask 077
 ids=$(vault kv list -format=json secret/customer-keys | jq -r '.[]')
 status=0
 for id in $ids; do
-  if key=$(vault kv get -field=OPENROUTER_API_KEY "secret/customer-keys/$id"); then
+  # The secret of a customer who has ended has no key, which is not an error.
+  if key=$(vault kv get -format=json "secret/customer-keys/$id" | jq -r '.data.data.OPENROUTER_API_KEY // ""'); then
     echo "$id,$key"
   else
     echo "failed to read the key of $id, so keys.csv omits that customer" >&2

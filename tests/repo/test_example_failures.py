@@ -99,8 +99,25 @@ def run_script(folder, name, *arguments, program, body, **environment):
     )
 
 
+EXPORTED_VAULT = """case $* in
+  *list*) echo '["%s", "zeta"]' ;;
+  *json*zeta) echo '{"data": {"data": {"OPENROUTER_API_KEY": "key"}}}' ;;
+  *json*ended) echo '{"data": {"data": {}}}' ;;
+  *) exit 2 ;;
+esac"""
+
+
+def test_an_export_succeeds_although_an_ended_customer_has_no_key(tmp_path):
+    vault = EXPORTED_VAULT % "ended"
+
+    result = run_script(tmp_path, "customers/export_keys.sh", program="vault", body=vault)
+
+    assert result.returncode == 0
+    assert (tmp_path / "keys.csv").read_text() == "ended,\nzeta,key\n"
+
+
 def test_an_export_names_an_unreadable_key_and_fails_after_the_other_keys(tmp_path):
-    vault = """case $* in *list*) echo '["acme", "zeta"]' ;; *zeta) echo key ;; *) exit 2 ;; esac"""
+    vault = EXPORTED_VAULT % "acme"
 
     result = run_script(tmp_path, "customers/export_keys.sh", program="vault", body=vault)
 
