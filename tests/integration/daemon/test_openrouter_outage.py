@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.keys.model import NewKeySpec
 from rotator.daemon.loop import Daemon
 from rotator.errors import ServiceError
 from rotator.sandbox.faults import Fault, FaultKind
@@ -43,3 +44,5 @@ def test_two_calls_a_minute_apart_without_a_response_make_openrouter_unreachable
         assert fail_after(0, FaultKind.HTML, issuer.activity), "a proxy's page is no response"
         issuer.credit_totals()
         assert not is_unreachable()
+        assert not fail_after(0, FaultKind.CUT)
+        assert fail_after(60, FaultKind.CUT, lambda: issuer.create(NewKeySpec("new")))

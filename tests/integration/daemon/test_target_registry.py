@@ -5,8 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+from rotator.core.model.actions import Finding, Plan
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.daemon.controller.skipped_rotations import SkippedRotations
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.engine.reconcile import ReconcileReport
 from tests.support.samples.builders import (
@@ -137,6 +140,25 @@ def test_skipped_targets_share_one_line_with_ten_names_and_every_reason(caplog) 
         "skipped the requested rotation of 12 targets: "
         "odd (`foreign_value`); a, b, c, d, e, f, g, h, i, 2 more (`held`)"
     )
+
+
+def test_the_line_about_skipped_targets_waits_for_a_reconcile_with_the_request(caplog) -> None:
+    registry = TargetRegistry([target(), replace(target(), name="other")])
+    registry.request_rotation_of_all()
+    held = snapshot(ledger(hold=HELD), request=registry.pending_requests()[NAME])
+    registry.record_report(target(), idle_report(snapshot()), SOON)  # began before the request
+    for name in ("other", NAME):
+        record_idle(registry, name, held)
+    assert len(caplog.messages) == 1
+
+
+def test_two_common_reasons_to_skip_share_the_ten_names(caplog) -> None:
+    skipped = SkippedRotations()
+    for reason in (Reason.HELD, Reason.FOREIGN_VALUE):
+        for name in "abcdefghijk":
+            skipped.add(name, Plan(reason, findings=(Finding(Reason.BLOCKED),)))
+    skipped.mark_tried([])
+    assert caplog.messages[0].endswith("j, 1 more (`held`); 11 more (`foreign_value`)")
 
 
 def test_a_removed_target_does_not_hold_back_the_line_about_skipped_targets(caplog) -> None:

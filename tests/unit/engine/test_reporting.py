@@ -76,6 +76,12 @@ def test_a_rotation_logs_its_cause_and_its_secret(engine):
     assert "reason" not in second, "users' alerts about problems match on this field"
     (published,) = engine.lines("now serves", key_hash=new)
     assert published["event"].endswith(f"{new[:12]} at {target().secret}")
+    engine.exempt_keys.update(engine.account.keys)
+    engine.run(request=OperatorRequest(compromised=True))
+    engine.run_once_every(POLICY.every + HOUR, 1)
+    *_, leak, scheduled = engine.lines("created key")
+    assert leak["event"].endswith("after a leak (`compromised`)")
+    assert scheduled["event"].endswith("on schedule (`every`)")
 
 
 def test_the_grace_period_is_logged_and_audited_once_with_its_end(engine):
@@ -103,6 +109,7 @@ def test_a_rollback_begins_a_grace_period_and_a_leak_does_not(engine):
     new = engine.served_hash()
     engine.run(request=OperatorRequest(rollback=RollbackSelection(engine.old)))
     engine.exempt_keys.update([engine.old, new])
+    engine.exempt_keys.update(engine.account.keys)
     engine.run(request=OperatorRequest(compromised=True))
     assert [line["key_hash"] for line in engine.lines("grace period")] == [engine.old, new]
 

@@ -173,6 +173,23 @@ def test_an_idle_run_says_what_is_due_next_only_on_a_terminal(stand: Stand) -> N
     assert "Next:" not in run()
 
 
+def test_an_idle_run_names_no_blocked_step_and_a_failed_run_names_none(
+    stand: Stand, advance_clock, monkeypatch
+) -> None:
+    monkeypatch.setattr("rotator.cli.commands.run.is_terminal", lambda: True)
+    stand.write(["billing-api", "disabled", "healthy"])
+    stand.put("not a key")
+    stand.call("run", "--once")
+    stand.sandbox.account.set_disabled(stand.served("disabled"), disabled=True)
+    stand.times.advance(timedelta(days=40))
+    stand.call("run", "--once")
+    assert "Next: the grace period of healthy's" in stand.call("run", "--once").stdout
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*/apps/disabled", status=400, count=None)
+    )
+    assert "Next:" not in stand.call("run", "--once").stdout
+
+
 def test_force_fails_if_a_rotation_has_to_wait(stand: Stand) -> None:
     stand.call("run", "--once")
     limited = Fault(
