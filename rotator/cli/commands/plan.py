@@ -160,6 +160,13 @@ def describe_next_step(row: StatusRow) -> str:
         and status.next_due is not None
         and status.next_due <= target_plan.wake_at
     ):
+        hold = status.hold
+        if (
+            hold is not None
+            and hold.reason is Reason.HELD
+            and (hold.until is None or hold.until > target_plan.wake_at)
+        ):
+            return f"postpone the rotation until the hold ends ({status.due_why})"
         until_then = "; keep the key until then" if row.is_new else ""
         due_time = format_local_time(status.next_due, status.target.policy.timezone)
         early = ", early to spread rotations" if status.is_due_early else ""

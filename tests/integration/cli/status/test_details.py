@@ -9,13 +9,16 @@ from typing import Any
 
 import pytest
 
+from rotator.cli.commands.plan import describe_next_step
 from rotator.cli.common.target_format import _detail_lines
 from rotator.core.ledger.model import KeyTerms
 from rotator.core.planner.plan import plan_target
 from rotator.core.planner.status import build_target_status
+from rotator.core.reasons import Reason
 from rotator.core.target import NO_EXPIRY, KeySettings
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.samples.builders import DAY, NOW, WRITTEN, ledger, served, snapshot, target
+from rotator.services.status.report import StatusRow
+from tests.support.samples.builders import DAY, HELD, NOW, WRITTEN, ledger, served, snapshot, target
 from tests.support.stand import QUICK, Stand, eventually
 
 
@@ -135,6 +138,22 @@ def test_the_next_rotation_is_shown_in_the_zone_of_its_schedule(stand: Stand) ->
     assert re.search(rf"next +{at} \(in", stand.call("status", "billing-api").stdout)
     assert re.search(rf"rotate at {at} \(cron\)", stand.call("plan").stdout)
     assert stand.document("plan")["targets"][0]["next_due"].endswith("Z")
+
+
+@pytest.mark.parametrize(
+    ("changes", "step"),
+    [
+        ({}, "postpone the rotation"),
+        ({"until": NOW + 20 * DAY}, "postpone the rotation"),
+        ({"until": NOW + DAY}, "rotate at"),
+        ({"reason": Reason.CONTESTED}, "rotate at"),
+    ],
+)
+def test_the_plan_promises_no_renewal_that_a_hold_blocks(changes, step) -> None:
+    key = served(expires_at=NOW + 9 * DAY)
+    observed = snapshot(ledger(served=key, hold=replace(HELD, **changes)))
+    plan = plan_target(observed)
+    assert step in describe_next_step(StatusRow(build_target_status(observed, plan), plan))
 
 
 def test_the_limit_is_shown_with_its_period() -> None:
