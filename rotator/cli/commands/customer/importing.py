@@ -245,7 +245,7 @@ def _print_ignored(preview: ImportPreview) -> None:
     if preview.doubtful_columns:
         titles = format_names([*map(quote_untrusted, preview.doubtful_columns)], _MAX_PRINTED_LINES)
         warn(
-            f"ignoring columns that do not seem to set access, expiry or a spending limit: {titles}. "
+            f"these columns are ignored, so they have no effect on access, expiry or limits: {titles}. "
             "Add --map-column to read such a column, or --ignore-column to silence this warning."
         )
     for title in preview.unread_key_columns:

@@ -76,7 +76,7 @@ def test_a_remaining_budget_stops_the_import_only_if_a_new_customer_gets_no_limi
 def test_a_remaining_budget_concerns_only_its_own_row(stand):
     stand.write([], more=GROUP.partition("key = {")[0])
     text = "member,limit,limit_reset,limit_remaining\nmira,20,monthly,3\nstaff,,,\n"
-    preview(stand, text)
+    assert 'no effect on access, expiry or limits: "limit_remaining"' in preview(stand, text)
     error = preview(stand, f"{text}noor,,,0", code=2)
     assert error.count("would have no limit") == 1
     assert ":4: this customer would have no limit" in error
