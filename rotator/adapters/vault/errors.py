@@ -234,7 +234,10 @@ def kv1_advice(mount: str) -> str:
 
 def describe_missing_capability(needs: str) -> Problem:
     """Return the cause and advice for a missing capability such as ``read on secret/data/x``."""
-    advice = "correct that path, or add it to rotator's policy: `rotator vault-policy` prints the full policy"
+    advice = (
+        "correct that path, or add it to rotator's policy: `rotator vault-policy` prints the policy "
+        "for the configured paths only"
+    )
     return Problem(f"permission denied; needs {needs}", advice)
 
 

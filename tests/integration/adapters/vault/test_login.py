@@ -118,6 +118,7 @@ def test_a_permission_error_names_the_path_and_the_missing_capability(
         with pytest.raises(RejectedError, match=f"permission denied; needs {needs};") as caught:
             operation()
         assert caught.value.status == 403
+        assert "for the configured paths only" in str(caught.value)
 
 
 def test_a_token_that_vault_does_not_know_is_unauthorized(
