@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import threading
 from datetime import timedelta
+from importlib import import_module
 
 import pytest
 
+from rotator.errors import TransientError
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.scenarios.application import NAME, POLICY
 
@@ -77,3 +80,22 @@ def test_a_failed_lookup_of_the_new_key_neither_fails_the_command_nor_hides_the_
     path = f"*/keys/{app.stand.served()}"
     app.stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, status=400, path=path, count=None))
     assert WARNING in app.run(*RETIRE)
+
+
+def test_a_hanging_lookup_of_a_newer_key_does_not_hold_up_a_leak_s_delivery(app, monkeypatch):
+    use_old_key(app)
+    leaked = app.key()
+    finished = threading.Event()
+    timeouts = []
+
+    def hang(*_):
+        if not finished.wait(20):
+            timeouts.append(True)
+        raise TransientError("openrouter", "get key", "timed out")
+
+    monkeypatch.setattr(import_module("rotator.engine.reconcile"), "look_up_key", hang)
+    output = app.run(*COMPROMISED)
+    finished.set()
+    assert not timeouts
+    assert app.key() != leaked
+    assert WARNING in output
