@@ -16,7 +16,7 @@ from typing import Any
 
 from rotator.core.model.alerts import AlertSet
 from rotator.core.scheduling.timestamps import parse_timestamp
-from rotator.core.target import Target
+from rotator.core.target import Target, parse_customer_ref
 
 INCIDENTS_DOCUMENT = "spend/incidents"
 """Stored with the spending reports, because existing Vault policies allow writes there."""
@@ -28,7 +28,7 @@ MAX_INCIDENTS = 100
 """One mistake can affect thousands of customers. Only the latest incidents are kept."""
 
 _MAX_SIMILAR_ALERTS = 3
-"""If more targets have a similar incident in the same hour, one alert stands for all of them."""
+"""If more customers have a similar incident in the same hour, one alert stands for all of them."""
 
 _AMOUNT = re.compile(r"\$[\d,.]+")
 
@@ -84,7 +84,9 @@ def build_incident_alerts(incidents: Iterable[Incident], now: datetime) -> Alert
     """Return the incidents' alerts. Incidents are similar if they differ only in amounts."""
     groups: dict[str, list[Incident]] = {}
     for incident in incidents:
-        common = replace(incident, secret="", detail=_AMOUNT.sub("", incident.detail))
+        # Applications are few, and each may need an action, so only customers are summarized.
+        secret = "" if parse_customer_ref(incident.target) else incident.secret
+        common = replace(incident, secret=secret, detail=_AMOUNT.sub("", incident.detail))
         groups.setdefault(common.alert_name, []).append(incident)
     alerts: dict[str, str] = {}
     group_names: dict[str, str] = {}

@@ -7,6 +7,7 @@ import pytest
 from tests.support.clock import shift_system_clock
 from tests.support.scenarios.customers import GROUP, key_of, patch, spend
 from tests.support.scenarios.existing_keys import run
+from tests.support.stand import TARGET_TEMPLATE
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 
@@ -61,3 +62,18 @@ def test_an_ended_customer_s_threshold_is_notified_only_after_a_resume_and_once(
         assert "50%" not in notify()
         run(stand, "customer", "resume", "acme")
         assert ("50%" in notify()) is is_first
+
+
+def test_similar_incidents_of_applications_name_each_application(stand, notify):
+    names = [f"app{number}" for number in range(4)]
+    with stand.path.open("a") as config:
+        for name in names:
+            config.write(TARGET_TEMPLATE.format(name=name))
+            config.write('key = { limit = 5, limit_reset = "monthly" }\n')
+    notify()
+    login = f"Bearer {stand.sandbox.management_key}"
+    for name in names:
+        stand.sandbox.account.spend(stand.served(name), 1)
+        stand.sandbox.account.update_key(login, stand.served(name), {"limit": 0})
+    text = notify()
+    assert [name for name in names if f"{name}: rotator raised" in text] == names
