@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -22,6 +23,7 @@ from rotator.errors import ServiceError
 from rotator.services.common.connection import Caller
 from rotator.services.common.policy_lines import find_missing_policy_lines
 from rotator.wiring import Runtime
+from rotator.wiring.stores import VaultBackend
 
 
 def search_unaccounted_keys(
@@ -86,6 +88,20 @@ def warn_about_keys_in_other_fields(
             "if such a key has leaked too, let rotator manage it, and rotate its target with "
             "--compromised. To revoke it now without a replacement, run `rotator leaked`"
         )
+
+
+def select_readable_targets(runtime: Runtime, targets: Sequence[Target]) -> Sequence[Target]:
+    """Return the targets, except those whose secret Vault says that the token may not read.
+
+    A monitoring token's denied read would cause a new login, and an error in Vault's audit log.
+    """
+    if not targets or not isinstance(backend := runtime.backend, VaultBackend):
+        return targets
+    with suppress(ServiceError):
+        paths = {target.name: backend.vault.locate(target.secret.path).data for target in targets}
+        if (granted := backend.vault.capabilities(paths.values())) is not None:
+            return [target for target in targets if granted[paths[target.name]] & {"read", "root"}]
+    return targets
 
 
 def _list_and_search(

@@ -29,7 +29,10 @@ from rotator.services.common.selection import (
     resolve_targets,
     validate_target_names,
 )
-from rotator.services.common.unaccounted_keys import search_unaccounted_keys
+from rotator.services.common.unaccounted_keys import (
+    search_unaccounted_keys,
+    select_readable_targets,
+)
 from rotator.services.status.account import add_unmanaged_keys, find_account_problems
 from rotator.services.status.customers import (
     find_customer_settings,
@@ -112,7 +115,7 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
         problems = find_account_problems(context, config, status).select(View.STATUS)
         status = replace(status, problems=problems)
         if (names or request.preview) and request.rotation is None:
-            status = _add_keys_in_other_fields(context, status)
+            status = _add_keys_in_other_fields(runtime, context, status)
     if names or request.all_customers:
         return status
     configured = {target.name for target in config.targets}
@@ -126,13 +129,16 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
     return replace(status, rows=rows)
 
 
-def _add_keys_in_other_fields(context: Context, report: StatusReport) -> StatusReport:
+def _add_keys_in_other_fields(
+    runtime: Runtime, context: Context, report: StatusReport
+) -> StatusReport:
     """Search the targets' secrets. Customers can be many, so only named ones are included."""
     if report.openrouter_error is not None:
         return report
     rows = (*(row for row in report.rows if not row.target.is_customer), *report.named_rows)
     targets = {row.target.name: row.target for row in rows if row.has_secret}
-    in_fields = find_keys_in_other_fields(context, tuple(targets.values()), report.listing)
+    readable = select_readable_targets(runtime, tuple(targets.values()))
+    in_fields = find_keys_in_other_fields(context, readable, report.listing)
     unaccounted = replace(
         report.unaccounted,
         groups=(*in_fields.groups, *report.unaccounted.groups),
@@ -247,7 +253,7 @@ def build_check_report(
         peers = select_possible_peers(context, targets, names=names) if names else ()
         report = check_targets(context, config, config.targets, names, peers)
     report = replace(report, question=runtime.question(context, report.listing))
-    report = _add_keys_in_other_fields(context, report)
+    report = _add_keys_in_other_fields(runtime, context, report)
     return summarize_customers(runtime, context, report, warn, observes_all=observes_all)
 
 

@@ -150,9 +150,22 @@ def test_a_token_that_may_not_read_values_gets_no_complaint(stand):
     rules = stand.document("vault-policy", "--read-only")["path"]
     vault = stand.sandbox.vault
     vault.add_policy("monitor", {path: set(rule["capabilities"]) for path, rule in rules.items()})
+    stand.sandbox.calls.reset()
     for words in (("plan",), STATUS):
         output = succeed(stand, *words, STAND_VAULT_TOKEN=vault.add_token(("monitor",)))
         assert "unaccounted" not in output.lower()
+    assert not stand.sandbox.calls.count("vault", path=f"*/data/{PATH}")
+
+
+@pytest.mark.parametrize("status", [403, 500])
+def test_the_secret_is_searched_if_the_capabilities_are_unknown(stand, status, instant_sleep):
+    put_in_other_field(stand)
+    succeed(stand, "run", "--once")
+    faults = stand.sandbox.faults
+    faults.add(Fault(kind=FaultKind.ERROR, status=status, path="*/capabilities-self", count=None))
+    assert NOTE in succeed(stand, *STATUS)
+    faults.add(Fault(kind=FaultKind.ERROR, status=403, path=f"*/data/{PATH}", count=None))
+    assert "unaccounted" not in succeed(stand, *STATUS).lower()
 
 
 @pytest.mark.parametrize("has_moved", [False, True])
