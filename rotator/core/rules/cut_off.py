@@ -6,6 +6,8 @@ follows it, and not another finding, because the key's last user may have been a
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from rotator.core.formatting import short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import RetiringKey
@@ -32,6 +34,9 @@ def find_key_disabled_in_use(snapshot: Snapshot, action: Action) -> RetiringKey 
         return None
     policy = get_retirement_policy(snapshot)
     entry = apply_reading(entry, key, policy, snapshot.latest_now)
+    if snapshot.now < entry.since + policy.grace:
+        # A revocation cuts the grace period short, so the application cannot switch by its end.
+        policy = replace(policy, grace=policy.quiet_for)
     is_recent = entry.last_used_at and snapshot.now - entry.last_used_at <= LATE_USE_REPORTED_FOR
     return entry if is_recent and was_used_late(snapshot, entry, policy) else None
 
