@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from rotator.core.formatting import format_names, short_hash
-from rotator.core.ledger.model import Ledger
 from rotator.core.target import Target
 
 _MAX_GROUPS = 5
@@ -92,9 +91,13 @@ class UnaccountedKeys:
 
 
 def advise_on_other_field(
-    target: Target, ledger: Ledger | None, field: str, *, is_in_vault: bool
+    target: Target, served_hash: str | None, field: str, *, is_in_vault: bool
 ) -> str:
-    """Return how to let rotator manage the key in another `field` of a target's secret."""
+    """Return how to let rotator manage the key in another `field` of a target's secret.
+
+    Args:
+        served_hash: the key that rotator already serves in the configured field, or None.
+    """
     own = target.secret
     setting = f"`field = {json.dumps(field, ensure_ascii=False)}`"
     if target.is_customer:
@@ -106,7 +109,7 @@ def advise_on_other_field(
             f"If applications read both {field} and {own.field}, add a [[target]] for {field}. "
             f"If they read only {field}, set {setting} for {target.name}"
         )
-    if ledger is None or ledger.served is None or ledger.secret != own:
+    if served_hash is None:
         return f"{advice}."
     patch = shlex.join(("vault", "kv", "patch", f"-remove-data={own.field}", own.path))
     removal = f"with `{patch}`" if is_in_vault else "from the secret's file"
@@ -115,7 +118,7 @@ def advise_on_other_field(
     return (
         f"{advice}, and reload the daemon (without a daemon, run `rotator run --once`). "
         f"Then remove the former field {removal}, "
-        f"and run `rotator retire {target.name} {short_hash(ledger.served.hash)}`."
+        f"and run `rotator retire {target.name} {short_hash(served_hash)}`."
     )
 
 

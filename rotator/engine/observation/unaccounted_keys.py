@@ -153,7 +153,9 @@ class _Search:
         for field, digests in digests_by_field.items():
             if working := self._select_working(self._select_unowned(digests)):
                 ledger = self._read_own_ledger(target)
-                advice = advise_on_other_field(target, ledger, field, is_in_vault=is_in_vault)
+                served = ledger.served if ledger and ledger.secret == target.secret else None
+                served_hash = served.hash if served else None
+                advice = advise_on_other_field(target, served_hash, field, is_in_vault=is_in_vault)
                 if len(digests) > 1:
                     advice = "To let rotator manage a key, first give it a field of its own."
                 yield UnaccountedKeys(
