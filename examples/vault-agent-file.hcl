@@ -3,8 +3,13 @@
 #
 #   vault agent -config=vault-agent-file.hcl
 #
-# Run the agent as the application's user, who needs write access to /run/billing. The agent renews
-# its own token. While Vault is unavailable, the file keeps the last key.
+# /run is empty after a reboot, so run the agent as a service that starts before the application.
+# With systemd, set User= to the application's user, RuntimeDirectory=billing and
+# RuntimeDirectoryPreserve=yes.
+#
+# The agent logs in with the application's own AppRole, which you create like rotator's
+# (`rotator docs security approle`), but with the application's policy. The agent renews its token,
+# but not its secret ID. While Vault is unavailable or rejects the login, the file keeps the last key.
 
 vault {
   address = "https://vault.example.com:8200"

@@ -13,9 +13,11 @@ from hashlib import sha256
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import httpx
 import pytest
 
 from tests.deployment.systemd.conftest import GUIDE, SystemdHost, vault_blocks
+from tests.support.docs import markdown
 from tests.support.docs.guides import blocks, suggested_command
 from tests.support.notifications import Receiver
 from tests.support.paths import ROOT
@@ -74,16 +76,22 @@ def output_of(host: SystemdHost, text: str) -> str:
 
 
 @contextmanager
-def run_prometheus(rules: str, folder: Path) -> Iterator[int]:
-    """Yield the port of a Prometheus server that has loaded the rules."""
-    (folder / "rules.yaml").write_text(rules)
-    (folder / "prometheus.yml").write_text("rule_files: [rules.yaml]")
+def run_prometheus(rules: str, daemon_address: str, folder: Path) -> Iterator[int]:
+    """Yield the port of a Prometheus server with the manual's configuration, once it has scraped."""
+    (config,) = markdown.blocks("yaml", "monitoring")
+    config = config.replace("127.0.0.1:9464", daemon_address) + "global: {scrape_interval: 5s}"
+    (folder / "prometheus.yml").write_text(config)
+    (folder / "rotator-rules.yaml").write_text(rules)
     port = free_port()
     options = ["--config.file=prometheus.yml", "--storage.tsdb.path=data"]
     command = [find_program("prometheus"), *options, f"--web.listen-address=127.0.0.1:{port}"]
     with subprocess.Popen(command, cwd=folder, stderr=subprocess.PIPE, text=True) as server:
         try:
             assert any("Server is ready" in line for line in server.stderr)
+            url = f"http://127.0.0.1:{port}/api/v1/query?query=up>0"
+            eventually(
+                lambda: "rotator" in httpx.get(url, trust_env=False, timeout=30).text, "a scrape"
+            )
             yield port
         finally:
             server.kill()
@@ -95,11 +103,12 @@ def set_up_monitoring_and_pass_the_checklist(
     machine = host.machine
     machine.run_block(f"echo {receiver.url} > notify-url")
     host.follow(host.remaining_blocks, until="[http]")
-    machine.run_block(f"""echo 'listen = "127.0.0.1:{free_port()}"' >> /etc/rotator/config.toml""")
+    address = f"127.0.0.1:{free_port()}"
+    machine.run_block(f"""echo 'listen = "{address}"' >> /etc/rotator/config.toml""")
     host.follow(host.remaining_blocks, until="systemctl restart")
 
     (checklist,) = blocks("index.md", "Production checklist")
-    with run_prometheus(machine.run_block("rotator generate alerts"), folder) as port:
+    with run_prometheus(machine.run_block("rotator generate alerts"), address, folder) as port:
         for command in re.findall(r"(?m)^[^#\n].*", checklist.replace(":9090", f":{port}")):
             if "rotator status" in command:
                 assert machine.run("bash", "-c", command, check=False).returncode == 1
