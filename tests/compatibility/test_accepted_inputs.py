@@ -75,7 +75,7 @@ def test_an_import_warns_about_a_descriptive_column_and_suspends_the_customer(st
     file.write_text("member,state,Company,Max Users\nbeta,suspended,Beta,20\n")
     result = stand.call("member", "import", str(file))
     assert result.exit_code == 0, result.output
-    assert 'limit: "Max Users". Add --map-column' in " ".join(result.stderr.split())
+    assert 'limits: "Max Users". Add --map-column' in " ".join(result.stderr.split())
     assert stand.sandbox.vault.read("customers")["data"]["beta"]["state"] == "suspended"
 
 
