@@ -83,9 +83,10 @@ def test_the_documented_limit_reaches_the_key(embedded: EmbeddedStand) -> None:
 
 def test_the_python_sample_uses_each_new_key_without_a_restart(embedded: EmbeddedStand) -> None:
     run(embedded, "rotator run --once")
-    (sample,) = samples("python", "applications")
+    preamble, *recipes = samples("python", "applications")
+    (recipe,) = (recipe for recipe in recipes if recipe.startswith("# OpenRouter's SDK"))
     file = embedded.store / "secret/apps/billing-api.env"
-    sample = sample.replace("/home/you/.local/share/rotator/secret/shop.env", str(file))
+    sample = preamble.replace("/run/billing/openrouter.env", str(file)) + recipe
     names = {}
     exec(sample, names)  # noqa: S102
     for _ in range(2):
