@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from rotator.core.formatting import format_timestamp
-from rotator.core.spending.thresholds import BudgetUsage, compute_budget_usage
+from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.state import DaemonState
 
 
@@ -31,18 +31,15 @@ def describe_allowance(state: DaemonState, name: str) -> dict[str, Any] | None:
 
 
 def _find_reconciled_usage(state: DaemonState, name: str) -> tuple[BudgetUsage, datetime] | None:
-    """Return the figures of the last reconcile and their time, if it observed all of the keys."""
-    report = state.registry.report(name)
-    if report is None or report.snapshot is None or state.context is None:
+    """Return the figures that a reconcile last observed, with the month's total, and their time."""
+    reconciled = state.registry.find_usage(name)
+    if reconciled is None or state.context is None:
         return None
-    snapshot = report.snapshot
-    if not (snapshot.target.is_configured and snapshot.served and snapshot.are_all_keys_observed()):
-        return None
+    usage, observed_at = reconciled
     # The month's total includes deleted keys, so it comes from the key listings.
     spent = 0.0
     if (listed := state.budget_usage.get(name)) is not None:
         spent = listed.spent_this_month
     elif (recorded := state.context.fleet.usage.latest) is not None:
         spent = recorded.get_target_spending(name).credits.monthly or 0.0
-    observed_at = report.finished_at if snapshot.listing is None else snapshot.listing.started_at
-    return replace(compute_budget_usage(snapshot), spent_this_month=spent), observed_at
+    return replace(usage, spent_this_month=spent), observed_at

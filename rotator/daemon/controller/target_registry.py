@@ -16,6 +16,7 @@ from rotator.core.model.actions import Plan, RollBackKey, RotateKey
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.spending.thresholds import BudgetUsage, compute_budget_usage
 from rotator.core.target import Target
 from rotator.daemon.controller.skipped_rotations import SkippedRotations
 from rotator.engine.reconcile import ReconcileReport
@@ -48,6 +49,7 @@ class RegistryEntry:
             tasks do not set this flag.
         request: a requested rotation (SIGUSR1) that is not finished yet, or None.
         settings_state: whether a customer's keys were seen to match the current settings.
+        usage: the figures of the last reconcile that observed all keys, and their time, or None.
     """
 
     target: Target
@@ -56,6 +58,7 @@ class RegistryEntry:
     queued: bool = False
     request: OperatorRequest | None = None
     settings_state: SettingsState = field(default=SettingsState.UNCHECKED, kw_only=True)
+    usage: tuple[BudgetUsage, datetime] | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +180,12 @@ class TargetRegistry:
             entry = self._entries.get(name)
             return entry.report if entry is not None else None
 
+    def find_usage(self, name: str) -> tuple[BudgetUsage, datetime] | None:
+        """Return the figures that a reconcile of the target last observed, and their time."""
+        with self._lock:
+            entry = self._entries.get(name)
+            return entry.usage if entry is not None else None
+
     def snapshots(self, names: Iterable[str] | None = None) -> list[Snapshot]:
         """Return the last snapshot of the named configured targets, by default of all of them.
 
@@ -270,6 +279,7 @@ class TargetRegistry:
         Returns:
             When the next reconcile is due, or None if none is scheduled.
         """
+        usage = _compute_observed_usage(report)
         with self._lock:
             entry = self._entries.get(target.name)
             if entry is None or entry.target.secret != target.secret:
@@ -278,6 +288,10 @@ class TargetRegistry:
                 return entry.wake_at
             _log_external_rotation(entry.report, report)
             entry.report, entry.wake_at = report, report.wake_at
+            # Most reconciles look up no key, and must not erase figures that a backend waits for.
+            # Without a ledger, however, no key listing would ever supersede the figures.
+            if usage is not None or report.ledger is None:
+                entry.usage = usage
             if (
                 entry.settings_state is not SettingsState.APPLIED
                 and target.is_customer
@@ -339,6 +353,17 @@ class TargetRegistry:
                 for name, entry in self._entries.items()
                 if entry.request is not None
             }
+
+
+def _compute_observed_usage(report: ReconcileReport) -> tuple[BudgetUsage, datetime] | None:
+    """Return the figures of a reconcile and their time, if it observed all of the target's keys."""
+    snapshot = report.snapshot
+    if snapshot is None:
+        return None
+    if not (snapshot.target.is_configured and snapshot.served and snapshot.are_all_keys_observed()):
+        return None
+    observed_at = report.finished_at if snapshot.listing is None else snapshot.listing.started_at
+    return compute_budget_usage(snapshot), observed_at
 
 
 def _is_outdated(report: ReconcileReport, recorded: ReconcileReport) -> bool:

@@ -56,6 +56,12 @@ class Backend:
     def change(self, customer, **settings):
         return self.ask(customer, self.write({customer: settings})).json()
 
+    def reconcile(self, customer):
+        """Run a routine reconcile, after any that is running."""
+        reconciler = self.daemon._reconciler
+        target = self.daemon.state.registry.find_configured([f"customers/{customer}"])
+        reconciler._workers.map(lambda _: reconciler._reconcile_target(target.name, None), [target])
+
     def keys(self, field):
         return [key[field] for key in self.stand.issued().values()]
 
@@ -136,6 +142,26 @@ def test_one_request_returns_the_result_of_a_sign_up_an_upgrade_and_a_suspension
         assert backend.change("acme", state="active")["problem"] is None
         assert backend.keys("disabled") == [False]
         assert listings() == 0
+
+
+def test_a_reconcile_that_looks_up_no_key_keeps_the_figures_of_the_awaited_one(backend):
+    for plan, limit in (("free", 2), ("pro", 50)):
+        status = backend.change("acme", plan=plan)
+        # The list's sync queues such a reconcile, which the awaited one can overtake.
+        backend.reconcile("acme")
+        response = backend.ask("acme", status["list_version"])
+        assert (response.status_code, response.json().get("limit")) == (200, limit)
+        backend.daemon._account_watcher._poll_key_listing()
+
+
+def test_a_customer_whose_ledger_cannot_be_read_keeps_no_figures_that_would_grow_old(backend):
+    version = backend.change("acme", plan="free")["list_version"]
+    backend.stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*acme*", status=403, count=None)
+    )
+    backend.reconcile("acme")
+    backend.daemon._account_watcher._poll_key_listing()
+    assert backend.ask("acme", version).status_code == 404
 
 
 def test_an_upgrade_reaches_an_old_key_even_if_a_poll_read_the_list_first(stand, backend):
