@@ -42,9 +42,8 @@ def _remove_skipped_tables(content: bytes) -> bytes:
         if header is not None and (table := header[1].decode()) in TABLE_MODELS:
             is_skipping = table in _SKIPPED_TABLES
         elif _resembles_kept_header(line):
-            is_skipping = (
-                False  # let the parse fail, or defaults would replace the table's settings
-            )
+            # Let the parse fail, or defaults would replace the table's settings.
+            is_skipping = False
         if not is_skipping:
             kept.append(line)
     return b"".join(kept)
