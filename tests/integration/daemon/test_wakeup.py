@@ -221,6 +221,8 @@ def test_a_limit_that_cannot_be_set_is_not_reported_as_applied_or_retried_early(
 
 def test_an_unauthenticated_malformed_or_satisfied_request_reads_nothing(backend):
     known = backend.change("acme")["list_version"]
+    backend.daemon.customer_wakeup.job.join(60)
+    backend.reconcile("acme")  # The watchdog does not see a reconcile that is still queued.
     eventually(lambda: not backend.daemon.state.watchdog.activities(), "the daemon is idle")
     version = backend.write({"acme": {"plan": "pro"}})
     reads = backend.watch("*")
