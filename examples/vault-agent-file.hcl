@@ -7,9 +7,9 @@
 # With systemd, set User= to the application's user, RuntimeDirectory=billing and
 # RuntimeDirectoryPreserve=yes.
 #
-# The agent logs in with the application's own AppRole, which you create like rotator's
-# (`rotator docs security approle`), but with the application's policy. The agent renews its token,
-# but not its secret ID. While Vault is unavailable or rejects the login, the file keeps the last key.
+# The agent logs in with the application's own AppRole (`rotator docs applications choose-a-method`).
+# The agent renews its token, but not its secret ID. While Vault is unavailable or rejects the login,
+# the file keeps the last key.
 
 vault {
   address = "https://vault.example.com:8200"

@@ -113,7 +113,7 @@ def test_the_quickstart_leads_from_a_file_to_an_application_with_a_new_key(reade
 @pytest.mark.slow
 def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
     replaced = Secret(reader.stand.make_key("ci")).sha256()
-    add, _, push, status, *_ = blocks("applications.md")
+    _, add, _, push, status, *_ = blocks("applications.md")
     output = reader.paste((add + push + status).replace("HASH", replaced[:12]))
     assert reader.key_in("shop/loaded") == reader.keys["shop"]
     assert reader.stand.works((reader.home / "pushed").read_text())
@@ -122,7 +122,7 @@ def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
 
 @pytest.mark.slow
 def test_the_page_of_changes_changes_moves_renames_and_removes_an_application(reader):
-    add, *_ = blocks("applications.md")
+    (add,) = blocks("applications.md", "Add another application")
     change, remove_limit, restart, move, remove = blocks("changes.md")
     config = reader.home / ".config/rotator/config.toml"
     reader.paste(add.splitlines(keepends=True)[0] + change)
@@ -145,7 +145,7 @@ def test_the_page_of_changes_changes_moves_renames_and_removes_an_application(re
 def test_two_applications_that_share_a_key_are_separated(reader):
     steps = part("docs/changes.md", "## Separate two applications that share a key", "\n## ")
     remove, deliver, _ = re.findall(r"`(rotator .+?)`", steps)
-    add = blocks("applications.md")[0].splitlines()[0]
+    add = blocks("applications.md", "Add another application")[0].splitlines()[0]
     reader.paste(f"cp billing/.env shop; rotator add billing/.env --limit 50; {add}")
     reader.paste(f"{remove} --yes")
     (reader.home / "shop/.env").write_text(f"{FIELD}={reader.keys['shop']}\n")
@@ -166,7 +166,7 @@ def test_the_application_guide_delivers_one_key_to_two_machines(reader):
 
 @pytest.mark.slow
 def test_an_application_changes_from_its_own_file_to_the_stores_file(reader):
-    add, *_ = blocks("applications.md")
+    (add,) = blocks("applications.md", "Add another application")
     status = reader.paste(f"{add}rotator status shop --all")
     (path,) = re.findall(r"^  store .*?(\S+\.env)", status, re.MULTILINE)
     (reader.home / "shop/.env").write_text("")

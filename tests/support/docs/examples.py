@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import importlib.util
+import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from types import ModuleType
 
-import hvac
-
 from rotator.sandbox.server import Sandbox
 from tests.support.clock import ShiftedClock
+from tests.support.docs.guides import blocks
 from tests.support.paths import ROOT
+from tests.support.programs import path_with
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import QUICK, Stand, eventually
 from tests.support.tiers import FULL
@@ -49,18 +50,16 @@ def example(name: str) -> ModuleType:
 
 
 def let_in(vault: VaultServer, folder: Path) -> None:
-    """Create an AppRole that can only read the service's key, and write its login to `folder`."""
-    admin = hvac.Client(url=vault.address, token=vault.root_token)
-    if "approle/" not in admin.sys.list_auth_methods()["data"]:
-        admin.sys.enable_auth_method("approle")
-    policy = 'path "secret/data/apps/billing-api" { capabilities = ["read"] }'
-    admin.sys.create_or_update_policy("billing", policy)
-    admin.auth.approle.create_or_update_approle("billing", token_policies=["billing"])
-    role = admin.auth.approle.read_role_id("billing")["data"]["role_id"]
-    secret = admin.auth.approle.generate_secret_id("billing")["data"]["secret_id"]
-    admin.adapter.close()
-    (folder / "role-id").write_text(role)
-    (folder / "secret-id").write_text(secret)
+    """Create the application's AppRole as the manual prints it, and put its login into `folder`."""
+    (recipe,) = blocks("applications.md", "Choose a method")
+    recipe = recipe.replace("apps/billing", "apps/billing-api") + "mv billing-login/* ."
+    environment = {
+        "PATH": path_with("vault"),
+        "HOME": str(folder),
+        "VAULT_ADDR": vault.address,
+        "VAULT_TOKEN": vault.root_token,
+    }
+    subprocess.run(["bash", "-ec", recipe], cwd=folder, env=environment, check=True)
 
 
 def with_ours(example: str, changes: Mapping[str, str]) -> str:

@@ -267,7 +267,7 @@ def test_the_secret_id_of_the_documented_recipe_lives_90_days(
     # Other tests share this server, so the recipe gets its own mount and writes no policy.
     recipe = blocks("security.md", "A login for rotator")[0].split("\n", 1)[1]
     recipe = recipe.replace("auth enable", f"auth enable -path={prefix}")
-    recipe = recipe.replace("auth/approle", f"auth/{prefix}")
+    recipe = recipe.replace("approle/", f"{prefix}/")
     environment = {
         "PATH": f"{vault_binary.parent}:{os.environ['PATH']}",
         "HOME": str(tmp_path),

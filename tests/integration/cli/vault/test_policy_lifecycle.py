@@ -12,6 +12,7 @@ from pathlib import Path
 import hvac
 import pytest
 
+from tests.support.docs.examples import let_in
 from tests.support.docs.markdown import blocks
 from tests.support.paths import EXECUTABLE
 from tests.support.servers.vault_server import VaultServer
@@ -92,6 +93,7 @@ def operator(stand: Stand, vault_binary: Path) -> Iterator[Operator]:
             "ROTATOR_CONFIG": str(stand.path),
             **operator.login,
         }
+        let_in(server, stand.folder)  # The previous step of the manual has enabled AppRole.
         subprocess.run(["bash", "-ec", recipe], cwd=stand.folder, env=environment, check=True)
         operator.run("run", "--once")
         yield operator
