@@ -28,6 +28,7 @@ def newest_limit(stand):
     return [*stand.issued().values()][-1]["limit"]
 
 
+@pytest.mark.full
 def test_limits_do_not_alternate_beside_the_previous_release(stand, released, adopted):
     def take_turns():
         for program in (Program(stand), Program(stand, released("0.8.0"))) * 2:

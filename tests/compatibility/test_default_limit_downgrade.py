@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.scenarios.unmanaged import make_key
 
 
+@pytest.mark.full
 def test_0_8_0_works_after_the_rule_has_ended(stand, released):
     key = make_key(stand, "runaway")
     stand.sandbox.account.spend(key, 60)
@@ -16,6 +19,7 @@ def test_0_8_0_works_after_the_rule_has_ended(stand, released):
     assert (stand.issued()[key]["disabled"], stand.issued()[key]["limit"]) == (False, None)
 
 
+@pytest.mark.full
 def test_0_9_0_keeps_an_exception_whose_name_was_replaced_with_a_hash(stand, released):
     key = make_key(stand, "checkout")
     stand.call("keys", "limit", "--default", "50", "--except", "checkout", "--yes")

@@ -10,6 +10,7 @@ from tests.support.scenarios.application import NAME, Application
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_an_upgrade_from_a_release_with_other_hook_ids_repeats_every_hook(embedded, released):
     hooks = hand_over(embedded, Program(embedded, released("0.6.0")), Program(embedded))
     assert hooks == ["build", "restart", "announce"]

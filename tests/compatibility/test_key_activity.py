@@ -10,6 +10,7 @@ from tests.support.scenarios.free_requests import FreeRequests
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_key_in_use_stays_enabled_and_is_read_once_beside_the_previous_release(
     stand, released, advance_clock, monkeypatch
 ):

@@ -11,6 +11,7 @@ from tests.support.releases.stages import Program
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_records_are_written_under_an_older_policy_and_survive_a_downgrade(stand, released):
     policy = Program(stand, released("0.7.0")).run("vault-policy").stdout
     rules = re.findall(r'^path "(.+)" \{ capabilities = \[(.+)\] \}$', policy, re.MULTILINE)

@@ -58,6 +58,7 @@ def spend_with_new_key(stand, name, amount):
     return key
 
 
+@pytest.mark.full
 def test_0_9_0_reads_a_report_of_this_version_as_one_sum(stand, earlier, month, advance_clock):
     named = spend_with_new_key(stand, "intern", 20)
     unnamed = spend_with_new_key(stand, "job", 10)
@@ -101,6 +102,7 @@ def test_a_month_that_0_9_0_finalizes_is_one_sum_and_says_so(stand, earlier, mon
     assert read_key_amounts(stand)[0] == ("chat", "other_key", 2.0)
 
 
+@pytest.mark.full
 def test_0_9_0_reads_a_report_in_several_parts(stand, earlier, month, advance_clock, monkeypatch):
     monkeypatch.setattr("rotator.engine.storage.chunking._PART_INDEX_BYTES", 1_040_000)
     for number in range(100):

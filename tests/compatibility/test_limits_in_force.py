@@ -29,6 +29,7 @@ def limit_of(stand, key_hash):
     return key["limit"], key["limit_reset"]
 
 
+@pytest.mark.full
 def test_the_changelog_finds_and_repairs_the_limits_that_lost_their_period(stand, released):
     def served(name):
         return key_of(stand, name)["hash"]
@@ -83,6 +84,7 @@ def capped(stand, receiver):
     return stand
 
 
+@pytest.mark.full
 def test_no_warning_repeats_and_no_limit_alternates_beside_0_9_0(capped, released, receiver):
     def take_turns(spent):
         """Return the warnings that were sent, and the limits that the served key has had."""

@@ -41,6 +41,7 @@ def test_the_previous_release_keeps_the_hold_under_either_name(embedded, release
     assert app.stand.works(app.first)
 
 
+@pytest.mark.full
 def test_an_earlier_rename_inherits_nothing_but_an_emergency_finds_its_old_keys(embedded, released):
     earlier = Program(embedded, released("0.7.0"))
     app = set_up(earlier)

@@ -91,6 +91,7 @@ def test_make_release_tags_a_version_and_records_its_api_snapshot(checkout: Path
     assert "released already" in make(checkout, "release", "VERSION=9.8.7").stderr
 
 
+@pytest.mark.full
 def test_make_dist_builds_the_wheel_chart_and_notes_of_a_tagged_version(checkout: Path) -> None:
     programs = find_program("helm").parent
     variables = {"PATH": f"{programs}:{os.environ['PATH']}", "GITHUB_REF_NAME": "v9.8.7"}

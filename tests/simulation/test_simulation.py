@@ -29,11 +29,11 @@ from tests.simulation.scenario import (
 from tests.support.engine.invariants import BrokenInvariantError
 from tests.support.engine.mutants import MUTANTS
 from tests.support.paths import ROOT
-from tests.support.tiers import FULL
+from tests.support.tiers import FULL, sample
 
 pytestmark = pytest.mark.slow
 
-SEEDS = 1000 if FULL else 40
+SEEDS = 1000 if FULL else 20
 
 MAX_EMPTY_CELLS = 25
 """How many of the roughly 700 combinations of step and fault 1,000 runs may miss by chance."""
@@ -79,6 +79,7 @@ def test_a_campaign_fails_if_a_seed_failed_or_enough_seeds_left_a_cell_empty() -
     assert Totals(seeds=FULL_COVERAGE_SEEDS - 1).passed()
 
 
+@pytest.mark.full
 def test_one_seed_gives_one_history_whatever_the_hash_seed() -> None:
     histories = {
         subprocess.run(
@@ -144,7 +145,7 @@ def errors_caused_by(mutant, seeds):
         yield error
 
 
-@pytest.mark.parametrize("name", FIRST_SEEDS)
+@pytest.mark.parametrize("name", sample(FIRST_SEEDS, one_in=4, seed="mutants"))
 def test_some_seed_catches_each_mutant(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
     errors = errors_caused_by(MUTANTS[name], (FIRST_SEEDS[name], *range(200)))

@@ -208,10 +208,12 @@ def expected_annotations(rule: dict[str, Any], case: Case) -> dict[str, str]:
     return {name: substitute(text) for name, text in rule["annotations"].items()}
 
 
-def run_promtool(promtool: str, folder: Path, tests: list[dict[str, Any]]) -> str:
+def run_promtool(
+    promtool: str, folder: Path, tests: list[dict[str, Any]], rule_file: Path = RULES
+) -> str:
     """Run promtool's unit tests. Return its output, or "" if all of them pass."""
     path = folder / "tests.yaml"
-    document = {"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": tests}
+    document = {"rule_files": [str(rule_file)], "evaluation_interval": "1m", "tests": tests}
     path.write_text(yaml.safe_dump(document), encoding="utf-8")
     result = subprocess.run(
         [promtool, "test", "rules", str(path)], capture_output=True, text=True, check=False
@@ -257,7 +259,11 @@ def test_an_alert_fires_when_it_should_and_not_earlier(case: Case, tmp_path: Pat
     checks = [check(case.alert, case.fires, [expected])]
     if case.silent is not None:
         checks.append(check(case.alert, case.silent, []))
-    assert run_promtool(find_program("promtool"), tmp_path, [test_of(series, checks)]) == ""
+    # promtool would otherwise evaluate every rule for each minute of up to several days.
+    rule_file = tmp_path / "rule.yaml"
+    rule_file.write_text(yaml.safe_dump({"groups": [{"name": "rotator", "rules": [rule]}]}))
+    tests = [test_of(series, checks)]
+    assert run_promtool(find_program("promtool"), tmp_path, tests, rule_file) == ""
 
 
 @pytest.mark.parametrize("name", list(QUIET))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from rotator.sandbox.server import Sandbox
 from tests.deployment.engine import HARDENED
 from tests.deployment.node import Node
@@ -15,6 +17,7 @@ NO_LIMITS = ("--ulimit=host", "--pids-limit=0")
 PODMAN = ("podman", "--runtime=runc")
 
 
+@pytest.mark.full
 def test_the_image_creates_a_first_key_under_podman(image: str, node: Node, tmp_path: Path) -> None:
     node.run(*PODMAN, "pull", f"docker-daemon:{image}")
     with node.network(), Sandbox() as sandbox:

@@ -48,8 +48,15 @@ FLEETS: dict[str, Callable[[], Sample]] = {
 }
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-@pytest.mark.parametrize("width", list(WIDTHS))
+@pytest.mark.parametrize(
+    ("width", "scheme"),
+    [
+        ("phone", "dark"),
+        ("desktop", "light"),
+        pytest.param("phone", "light", marks=pytest.mark.full),
+        pytest.param("desktop", "dark", marks=pytest.mark.full),
+    ],
+)
 @pytest.mark.parametrize("name", list(FLEETS))
 def test_the_page_causes_no_console_messages_and_fits_the_window(
     name: str,

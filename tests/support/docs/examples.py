@@ -26,7 +26,7 @@ ROTATIONS = 20 if FULL else 4
 LONGER_GRACE = QUICK.replace('grace = "10ms"', 'grace = "6s"')
 
 SERVICE = """\
-import hashlib, http.client, os, sys
+import hashlib, http.client, os, sys, time
 folder = os.environ.get("CREDENTIALS_DIRECTORY")
 key = open(f"{folder}/openrouter-key").read() if folder else os.environ["OPENROUTER_API_KEY"]
 print("using", hashlib.sha256(key.encode()).hexdigest(), flush=True)
@@ -36,6 +36,7 @@ while True:
     connection.request("POST", "/api/v1/chat/completions", '{"model": "x", "messages": []}', headers)
     if connection.getresponse().status != 200:
         print("refused", flush=True)
+    time.sleep(0.02)  # Unpaced requests would occupy a whole core.
 """
 """A service that gets its key from a credential or its environment, and never calls Vault."""
 

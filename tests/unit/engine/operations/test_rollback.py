@@ -586,7 +586,7 @@ def test_a_single_fault_at_any_call_of_a_rollback_violates_no_invariant(
 ) -> None:
     """After the fault, the operator either repeats the request or never returns."""
     broken: list[str] = []
-    for number, name in sample(enumerate(calls(arrange), start=1), one_in=12):
+    for number, name in sample(enumerate(calls(arrange), start=1), one_in=24):
         harness = EngineHarness()
         old, new = arrange(harness)
         harness.faults.plan = {len(harness.faults.calls) + number: kind}
@@ -616,7 +616,7 @@ def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_viola
 ) -> None:
     """The rollback resumes after the other process has fenced it and disabled the old key."""
     broken: list[str] = []
-    for number, name in sample(enumerate(calls(quarantined), start=1), one_in=4):
+    for number, name in sample(enumerate(calls(quarantined), start=1), one_in=8):
         harness = EngineHarness()
         old, _ = quarantined(harness)
         harness.start_rival_during_stalls()

@@ -48,7 +48,7 @@ def test_the_fault_free_run_makes_every_kind_of_call() -> None:
 def test_a_single_fault_at_any_call_violates_no_invariant(fault: Fault, sample) -> None:
     calm = baseline_history(BASELINE_DURATION + SECOND_ROTATION + fault.extra_time)
     cells = [cell for cell in enumerate(baseline_calls(), start=1) if fault.applies_to(cell[1])]
-    sampled = sample(cells, one_in=32) if len(cells) > MANY else cells
+    sampled = sample(cells, one_in=64) if len(cells) > MANY else cells
     broken: list[str] = []
 
     def has_an_effect(number: int, name: str) -> bool:

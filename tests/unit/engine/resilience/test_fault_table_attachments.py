@@ -116,7 +116,7 @@ def test_the_table_has_every_call_about_attachments() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 def test_no_application_reads_a_key_with_less_protection(fault: Fault, sample) -> None:
-    tried = sample(cells(fault), one_in=16)
+    tried = sample(cells(fault), one_in=32)
     failures = {
         f"call {number} ({calls()[number - 1]})": find_violation(fault, number) for number in tried
     }

@@ -32,7 +32,7 @@ def test_the_pairs_cover_every_kind_of_fault_and_number_over_100000() -> None:
 def test_two_faults_in_one_rotation_violate_no_invariant(kind: int, sample) -> None:
     count = 0
     failures: list[str] = []
-    for first in sample((first for first in first_faults() if first.kind == kind), one_in=20):
+    for first in sample((first for first in first_faults() if first.kind == kind), one_in=40):
         more, wrong = run(first, ONE_IN)
         count, failures = count + more, failures + wrong
     assert not failures, "\n".join(failures)

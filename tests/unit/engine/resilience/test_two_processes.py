@@ -34,7 +34,7 @@ def test_a_process_that_was_paused_at_any_call_violates_no_invariant(
 ) -> None:
     """SLOW stalls before the call's effect, and SLOW_AFTER between the effect and the response."""
     broken: list[str] = []
-    for number, name in sample(enumerate(baseline_calls(), start=1), one_in=24):
+    for number, name in sample(enumerate(baseline_calls(), start=1), one_in=48):
         harness = EngineHarness()
         harness.start_rival_during_stalls()
         harness.faults.slow_by = pause
