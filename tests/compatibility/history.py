@@ -25,6 +25,7 @@ COMMITS = {
     "0.9.0": "55cf10e9",
     "0.10.0": "f9e4ab7c",
     "0.11.0": "ac70b879",
+    "0.12.0": "38ff43c7",
 }
 """The last commit of each release, oldest first."""
 
