@@ -20,6 +20,7 @@ from rotator.engine.fleet.caches import (
     PerConfigurationCache,
     PlanCache,
     PolicyCache,
+    SingleFlight,
     UsageCache,
 )
 from rotator.engine.fleet.key_index import KeyIndex
@@ -63,6 +64,7 @@ class Fleet:
     interrupted_claims: InterruptedClaims = field(default_factory=InterruptedClaims, kw_only=True)
     restarts: RestartHistory = field(default_factory=RestartHistory, kw_only=True)
     reachability: ReachabilityTracker = field(default_factory=ReachabilityTracker, kw_only=True)
+    stale_peer_reads: SingleFlight = field(default_factory=SingleFlight, kw_only=True)
 
     @classmethod
     def for_targets(cls, targets: Iterable[Target], *, complete: bool = True) -> Fleet:

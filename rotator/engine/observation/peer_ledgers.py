@@ -6,8 +6,9 @@ A peer can be in this configuration, or in another one that uses the same state 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import islice
+from math import inf
 
 from rotator.core.ledger.model import Claim, ClaimKind
 from rotator.core.target import Target
@@ -109,7 +110,7 @@ def observe_stale_peers(
     """Observe the other configured targets that were last observed over a resync interval ago.
 
     This updates the index of served keys. It takes two requests to Vault for each such target, or
-    three if its secret has changed.
+    three if its secret has changed. Concurrent workers share these reads, except in an emergency.
 
     Targets that were never observed are included, unless `select_possible_peers` rules out that
     they share a key. A failed read is logged, not raised.
@@ -139,11 +140,17 @@ def observe_stale_peers(
         except ServiceError as error:
             log.warning("target %s: %s", target.name, error)
 
+    def select_stale_peers() -> list[Target]:
+        unobserved = {target.name for target in index.targets_not_observed_since(since)}
+        return [peer for peer in peers if peer.name in unobserved]
+
     if not peers:
         return ()
-    context.run_in_parallel(observe_peer, peers, timeout)
-    unobserved = {target.name for target in index.targets_not_observed_since(since)}
-    return tuple(peer.name for peer in peers if peer.name in unobserved)
+    # An emergency could spend its whole budget waiting for a worker whose read has no timeout.
+    is_emergency = timeout is not None or context.wait_budget.remaining_seconds < inf
+    with nullcontext() if is_emergency else context.fleet.stale_peer_reads.acquire():
+        context.run_in_parallel(observe_peer, select_stale_peers(), timeout)
+    return tuple(peer.name for peer in select_stale_peers())
 
 
 _NO_TIMEOUT_SECONDS = 3600.0

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import logging
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
 from hashlib import sha256
+from math import inf
 
 import pytest
 
 from rotator.core.reasons import Reason
+from rotator.engine.fleet.caches import SingleFlight
 from rotator.engine.observation.peer_ledgers import observe_stale_peers
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.ports import SecretMetadata, SecretVersion
+from rotator.wait_budget import WaitBudget
 from tests.support.engine.harness import PATH, EngineHarness, target
 from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Faults, Kind, nth
@@ -305,3 +311,52 @@ def test_a_removal_blocked_by_a_peer_logs_the_reason_and_is_retried_soon(
     assert report.wake_at == report.finished_at + timedelta(seconds=seconds)
     assert caplog.messages[-1].endswith("rotator is waiting for two.")
     assert not _disabled(harness, old)
+
+
+class SlowFirstRead:
+    """Reads peers like the daemon, but pauses the first worker's read until `resume` is set."""
+
+    def __init__(self, harness: EngineHarness) -> None:
+        self.context = replace(harness.context, run_in_parallel=self)
+        self.peers_read: list[str] = []
+        self.has_begun, self.resume = threading.Event(), threading.Event()
+
+    def __call__(self, work, targets, timeout) -> None:
+        if not self.has_begun.is_set():
+            self.has_begun.set()
+            assert self.resume.wait(30)
+        for peer in targets:
+            self.peers_read.append(peer.name)
+            work(peer)
+
+
+@pytest.fixture
+def slow_read() -> Iterator[SlowFirstRead]:
+    """A worker of `app` that has begun to read two stale peers."""
+    harness = EngineHarness(targets=(target(), target("two", path=OTHER), target("3", path="s/3")))
+    slow_read = SlowFirstRead(harness)
+    with ThreadPoolExecutor(1) as pool:
+        first_worker = pool.submit(observe_stale_peers, slow_read.context, "app", ())
+        assert slow_read.has_begun.wait(30)
+        yield slow_read
+        slow_read.resume.set()
+        assert first_worker.result() == ()
+
+
+def test_concurrent_workers_share_one_read_of_each_stale_peer(slow_read, monkeypatch) -> None:
+    acquire = SingleFlight.acquire
+
+    def resume_and_acquire(lock, timeout=None):
+        slow_read.resume.set()
+        return acquire(lock, timeout)
+
+    monkeypatch.setattr(SingleFlight, "acquire", resume_and_acquire)
+    assert observe_stale_peers(slow_read.context, "two", ()) == ()
+    assert slow_read.peers_read == ["two", "3", "app"]
+
+
+@pytest.mark.parametrize(("timeout", "budget"), [(3.0, inf), (None, 3.0)])
+def test_an_emergency_does_not_wait_for_another_worker_s_read(slow_read, timeout, budget) -> None:
+    context = replace(slow_read.context, wait_budget=WaitBudget(seconds=budget))
+    assert observe_stale_peers(context, "two", (), timeout) == ()
+    assert slow_read.peers_read == ["app", "3"]
