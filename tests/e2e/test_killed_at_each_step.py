@@ -34,7 +34,12 @@ Case = tuple[str | None, bool]
 """A step (None for no kill), and whether the server processes its request before the kill."""
 
 UNDISTURBED: Case = (None, False)
-KILLS = sample(itertools.product(STEPS, (False, True)), one_in=3, seed="kills")
+KILLS = sample(
+    itertools.product(STEPS, (False, True)),
+    one_in=3,
+    seed="kills",
+    always=lambda case: case[0] in ("mint", "publish", "disable", "delete"),
+)
 CASES: list[Case] = [UNDISTURBED, *KILLS]
 
 

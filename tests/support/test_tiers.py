@@ -1,10 +1,11 @@
-"""Only a marker or the `released` fixture takes a case out of `make test`."""
+"""Which cases each tier runs."""
 
 import subprocess
 import sys
 
 import pytest
 
+from tests.support import tiers
 from tests.support.paths import ROOT
 
 TABLES = """
@@ -30,3 +31,11 @@ def test_only_a_marked_table_is_reduced_to_its_first_case(tmp_path):
     )
     selected = [line.partition("::")[2] for line in run.stdout.splitlines() if "::" in line]
     assert selected == ["test_unmarked[1]", "test_unmarked[2]", "test_marked[1]"]
+
+
+def test_a_sample_has_each_important_case_beside_its_share_of_the_others(monkeypatch):
+    monkeypatch.setattr(tiers, "FULL", False)
+    share = tiers.sample(range(100), one_in=25, seed="row")
+    assert len(share) == 4
+    sampled = tiers.sample(range(100), one_in=25, seed="row", always=lambda case: case > 97)
+    assert sampled == sorted({*share, 98, 99})

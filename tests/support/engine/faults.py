@@ -464,6 +464,15 @@ def is_write_call(call: str) -> bool:
     )
 
 
+KEY_CHANGES = REMOVALS | {"openrouter.create", "openrouter.enable", "vault.write"}
+"""The calls that create, publish, disable, enable or delete a key."""
+
+
+def changes_a_key(cell: tuple[int, str]) -> bool:
+    """Return whether a numbered call is one at which every run must inject every fault."""
+    return cell[1] in KEY_CHANGES
+
+
 def _is_read_call(call: str) -> bool:
     return not _audit(call) and not is_write_call(call)
 

@@ -16,6 +16,7 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import reconcile
 from tests.support.engine.access import ROTATED, set_access, working_keys
+from tests.support.engine.faults import changes_a_key
 from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.support.engine.invariants import BrokenInvariantError
 from tests.support.engine.watcher import Watcher
@@ -298,7 +299,7 @@ def test_a_single_fault_at_any_call_leaves_no_working_key_and_the_way_back(
         return harness.faults.calls[before:]
 
     broken = []
-    for number, name in sample(enumerate(life(), start=1), one_in=16):
+    for number, name in sample(enumerate(life(), start=1), one_in=16, always=changes_a_key):
         try:
             life(number)
         except BrokenInvariantError as error:

@@ -15,6 +15,7 @@ from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.operations.customers import resume_customer
 from rotator.engine.operations.suspend import suspend_customer
 from tests.support.engine.access import ROTATED, set_access, working_keys
+from tests.support.engine.faults import changes_a_key
 from tests.support.engine.harness import POLICY, EngineHarness, operation
 from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
@@ -88,17 +89,18 @@ def test_an_operator_can_resume_before_the_customer_list_shows_the_suspension() 
     harness.converge()
 
 
-def calls_of_a_suspension() -> int:
+def calls_of_a_suspension() -> list[tuple[int, str]]:
     harness = customer_harness()
     before = len(harness.faults.calls)
     suspend_customer(operation(harness.context, harness.targets[0]))
-    return len(harness.faults.calls) - before
+    return list(enumerate(harness.faults.calls[before:], start=1))
+
+
+CRASHES = sample(calls_of_a_suspension(), one_in=3, seed="suspension", always=changes_a_key)
 
 
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
-@pytest.mark.parametrize(
-    "number", sample(range(1, 1 + calls_of_a_suspension()), one_in=3, seed="suspension")
-)
+@pytest.mark.parametrize("number", [number for number, _ in CRASHES])
 def test_a_recorded_suspension_is_completed_after_a_crash_at_any_call(
     number: int, kind: Kind
 ) -> None:

@@ -19,6 +19,7 @@ from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError
 from rotator.events import KeyEnable, KeyVerify, Phase, SecretPublish
 from rotator.ports import WrittenVersion
 from rotator.secret import SecretFields
+from tests.support.engine.faults import changes_a_key
 from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
 from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
@@ -586,7 +587,7 @@ def test_a_single_fault_at_any_call_of_a_rollback_violates_no_invariant(
 ) -> None:
     """After the fault, the operator either repeats the request or never returns."""
     broken: list[str] = []
-    for number, name in sample(enumerate(calls(arrange), start=1), one_in=24):
+    for number, name in sample(enumerate(calls(arrange), start=1), one_in=24, always=changes_a_key):
         harness = EngineHarness()
         old, new = arrange(harness)
         harness.faults.plan = {len(harness.faults.calls) + number: kind}
@@ -616,7 +617,9 @@ def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_viola
 ) -> None:
     """The rollback resumes after the other process has fenced it and disabled the old key."""
     broken: list[str] = []
-    for number, name in sample(enumerate(calls(quarantined), start=1), one_in=8):
+    for number, name in sample(
+        enumerate(calls(quarantined), start=1), one_in=8, always=changes_a_key
+    ):
         harness = EngineHarness()
         old, _ = quarantined(harness)
         harness.start_rival_during_stalls()

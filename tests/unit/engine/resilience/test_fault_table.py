@@ -17,13 +17,13 @@ from tests.support.engine.baseline import (
     history,
     run_and_check,
 )
-from tests.support.engine.faults import FAULTS, Fault
+from tests.support.engine.faults import FAULTS, Fault, changes_a_key
 from tests.support.engine.harness import EngineHarness
 
 pytestmark = pytest.mark.slow
 
 MANY = 10
-"""A fault that can occur at more calls than this is sampled."""
+"""A fault that can occur at more calls than this is sampled, except where a key changes."""
 
 
 def test_the_fault_free_run_makes_every_kind_of_call() -> None:
@@ -48,7 +48,7 @@ def test_the_fault_free_run_makes_every_kind_of_call() -> None:
 def test_a_single_fault_at_any_call_violates_no_invariant(fault: Fault, sample) -> None:
     calm = baseline_history(BASELINE_DURATION + SECOND_ROTATION + fault.extra_time)
     cells = [cell for cell in enumerate(baseline_calls(), start=1) if fault.applies_to(cell[1])]
-    sampled = sample(cells, one_in=64) if len(cells) > MANY else cells
+    sampled = sample(cells, one_in=64, always=changes_a_key) if len(cells) > MANY else cells
     broken: list[str] = []
 
     def has_an_effect(number: int, name: str) -> bool:

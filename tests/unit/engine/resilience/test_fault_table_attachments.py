@@ -26,7 +26,7 @@ from tests.support.engine.attachment_harness import (
     harness_with_all_attachments,
 )
 from tests.support.engine.baseline import run_and_check
-from tests.support.engine.faults import FAULTS, Fault
+from tests.support.engine.faults import FAULTS, Fault, changes_a_key
 from tests.support.engine.harness import EngineHarness
 from tests.support.engine.invariants import BrokenInvariantError
 
@@ -96,9 +96,9 @@ def find_violation(fault: Fault, number: int) -> str | None:
     )
 
 
-def cells(fault: Fault) -> list[int]:
-    """Return the numbers of the calls at which the fault can make a difference."""
-    return [number for number, call in enumerate(calls(), start=1) if fault.applies_to(call)]
+def cells(fault: Fault) -> list[tuple[int, str]]:
+    """Return the numbered calls at which the fault can make a difference."""
+    return [cell for cell in enumerate(calls(), start=1) if fault.applies_to(cell[1])]
 
 
 def test_the_table_has_every_call_about_attachments() -> None:
@@ -116,8 +116,6 @@ def test_the_table_has_every_call_about_attachments() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 def test_no_application_reads_a_key_with_less_protection(fault: Fault, sample) -> None:
-    tried = sample(cells(fault), one_in=32)
-    failures = {
-        f"call {number} ({calls()[number - 1]})": find_violation(fault, number) for number in tried
-    }
+    tried = sample(cells(fault), one_in=32, always=changes_a_key)
+    failures = {f"call {number} ({name})": find_violation(fault, number) for number, name in tried}
     assert not {call: error for call, error in failures.items() if error}

@@ -13,13 +13,13 @@ import pytest
 
 from tests.support.engine.baseline import run_and_check
 from tests.support.engine.delivery_harness import DELIVERY_FAULTS, DeliveryHarness, is_delivery_call
-from tests.support.engine.faults import FAULTS, HOUR, Fault
+from tests.support.engine.faults import FAULTS, HOUR, Fault, changes_a_key
 
 DURATION = 4 * HOUR
 """Long enough for the rotation, its delivery and the old key's deletion."""
 
 MANY = 10
-"""A fault that can occur at more calls than this is sampled."""
+"""A fault that can occur at more calls than this is sampled, except where a key changes."""
 
 
 def due_harness() -> DeliveryHarness:
@@ -49,6 +49,10 @@ def find_violation(fault: Fault, number: int) -> str | None:
     return run_and_check(harness, (DURATION + fault.extra_time + is_long * 12 * HOUR,))
 
 
+def changes_or_delivers_a_key(cell: tuple[int, str]) -> bool:
+    return changes_a_key(cell) or cell[1] in ("files.replace", "hook.push")
+
+
 def test_the_fault_free_run_makes_every_call_of_a_delivery() -> None:
     assert {*filter(is_delivery_call, calls())} == {
         "files.inspect",
@@ -65,8 +69,7 @@ def test_a_single_fault_at_any_call_of_a_delivery_violates_no_invariant(
     fault: Fault, sample
 ) -> None:
     cells = [cell for cell in enumerate(calls(), start=1) if fault.applies_to(cell[1])]
-    failures = {
-        f"call {number} ({name})": find_violation(fault, number)
-        for number, name in (sample(cells, one_in=64) if len(cells) > MANY else cells)
-    }
+    if len(cells) > MANY:
+        cells = sample(cells, one_in=64, always=changes_or_delivers_a_key)
+    failures = {f"call {number} ({name})": find_violation(fault, number) for number, name in cells}
     assert not {call: error for call, error in failures.items() if error}

@@ -15,22 +15,23 @@ from rotator.core.spending.rule_alerts import check_rule
 from rotator.engine.key_rule.enforcer import RuleEnforcer
 from rotator.engine.rate_limiter import RateLimiter, WritePriority
 from rotator.engine.storage.key_records import read_records
+from tests.support.engine.faults import changes_a_key
 from tests.support.engine.key_rule_harness import RULE, Account
 from tests.support.fakes.faults import Kind, nth
 from tests.support.tiers import FULL
 
 
-def count_calls() -> int:
+def list_calls() -> list[tuple[int, str]]:
     account = Account()
     account.live()
-    return len(account.first.faults.calls)
+    return list(enumerate(account.first.faults.calls, start=1))
 
 
 @pytest.mark.parametrize("second_daemon", [False, True])
 @pytest.mark.parametrize("revocation", [False, True])
 def test_the_rule_survives_each_fault_at_each_call(sample, second_daemon, revocation) -> None:
-    cases = list(itertools.product(range(1, count_calls() + 1), [None, *Kind]))
-    for number, kind in sample(cases, one_in=53):
+    cases = itertools.product(list_calls(), [None, *Kind])
+    for (number, _), kind in sample(cases, one_in=53, always=lambda case: changes_a_key(case[0])):
         account = Account()
         account.first.faults.plan[number] = kind
         account.interleave(number, second_daemon=second_daemon, revocation=revocation)
@@ -45,7 +46,7 @@ def test_the_rule_survives_each_fault_at_each_call(sample, second_daemon, revoca
 
 @pytest.mark.slow
 def test_a_revocation_at_any_call_is_never_undone() -> None:
-    for number in range(1, count_calls() + 1):
+    for number, _ in list_calls():
         account = Account()
         account.interleave(number, second_daemon=False, revocation=True)
         account.live()

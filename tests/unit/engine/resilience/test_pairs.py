@@ -21,7 +21,6 @@ ONE_IN = 100
 
 @pytest.mark.full
 def test_the_pairs_cover_every_kind_of_fault_and_number_over_100000() -> None:
-    """tests/README.md states these numbers, which change whenever the engine's calls change."""
     everything = first_faults()
     assert {injection.kind for injection in everything} == set(range(len(KINDS)))
     assert len(everything) > 400

@@ -13,6 +13,7 @@ import pytest
 
 from rotator.events import LedgerChange
 from tests.support.engine.baseline import BASELINE_DURATION, SECOND_ROTATION, baseline_calls
+from tests.support.engine.faults import changes_a_key
 from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind, nth
 
@@ -34,7 +35,9 @@ def test_a_process_that_was_paused_at_any_call_violates_no_invariant(
 ) -> None:
     """SLOW stalls before the call's effect, and SLOW_AFTER between the effect and the response."""
     broken: list[str] = []
-    for number, name in sample(enumerate(baseline_calls(), start=1), one_in=48):
+    for number, name in sample(
+        enumerate(baseline_calls(), start=1), one_in=48, always=changes_a_key
+    ):
         harness = EngineHarness()
         harness.start_rival_during_stalls()
         harness.faults.slow_by = pause
