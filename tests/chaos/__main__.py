@@ -44,14 +44,8 @@ def run(options: ChaosOptions, vault: Path | None) -> int:
     """Do one run, print its statistics and violations, and return 0 if there are no violations."""
     folder = Path(tempfile.mkdtemp(prefix="rotator-chaos-"))
     outcome = run_chaos(options, vault, folder, lambda line: print(line, flush=True))
-    print(f"\n{outcome.table()}\n")
-    for problem in outcome.problems:
-        print(f"VIOLATED: {problem}")
-    if outcome.problems:
-        print(f"the evidence is in {folder}")
-        return 1
-    print("all invariants hold")
-    return 0
+    print(f"\n{outcome.report()}")
+    return 1 if outcome.problems else 0
 
 
 if __name__ == "__main__":

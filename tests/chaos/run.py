@@ -15,8 +15,8 @@ from tests.chaos.harness import Testbed
 from tests.chaos.releases import ConcurrentReleases, MixedReleaseOperator
 from tests.support.processes.harness import eventually
 
-MAX_EXTENSION = 10
-"""The factor by which a run may exceed its duration while too few events have happened."""
+MAX_EXTENSION = 1200.0
+"""The seconds by which a run may exceed its duration while too few events have happened."""
 
 IDLE_WITHIN = 400.0
 """Seconds to wait until all targets are idle. A target that failed often has a long backoff."""
@@ -90,10 +90,13 @@ class Outcome:
     stats: dict[str, int] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
 
-    def table(self) -> str:
-        """Format the statistics, one per line."""
+    def report(self) -> str:
+        """Format the statistics, followed by every problem and the location of its evidence."""
         width = max(map(len, self.stats))
-        return "\n".join(f"{name:{width}}  {number:>9,}" for name, number in self.stats.items())
+        table = [f"{name:{width}}  {number:>9,}" for name, number in self.stats.items()]
+        violations = [f"VIOLATED: {problem}" for problem in self.problems]
+        verdict = f"the evidence is in {self.folder}" if self.problems else "all invariants hold"
+        return "\n".join([*table, "", *violations, verdict])
 
 
 def run_chaos(
@@ -145,7 +148,7 @@ def _run_actors(
         testbed.start_consumers()
         for actor in actors[1:]:
             actor.thread.start()
-        deadline = time.monotonic() + options.seconds * MAX_EXTENSION
+        deadline = time.monotonic() + options.seconds + MAX_EXTENSION
         while not any(actor.error for actor in actors):
             stats = sum((actor.count for actor in actors), testbed.stats())
             elapsed = time.monotonic() - started
@@ -165,6 +168,9 @@ def _run_actors(
     # A daemon must run meanwhile, because a served key may expire before all holds are released.
     daemon = testbed.hosts["shared"].start("run")
     operator.finish()
+    # On a slow machine, every daemon so far may have been killed before it replaced these keys.
+    replaced = lambda: testbed.imported_keys.isdisjoint(map(testbed.served, testbed.targets))  # noqa: E731
+    eventually(replaced, "the replacement of the imported keys", IDLE_WITHIN, pause=0.5)
     daemon.stop()
     for actor in actors:
         for name, count in sorted(actor.count.items()):

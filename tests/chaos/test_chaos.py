@@ -18,42 +18,36 @@ from tests.support.tiers import FULL
 SECONDS = 40.0 if FULL else 20.0
 SEED, RELEASES_SEED = 1, 23
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(SECONDS * MAX_EXTENSION + 6 * IDLE_WITHIN)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(SECONDS + MAX_EXTENSION + 7 * IDLE_WITHIN)]
+
+
+def run_and_check(options: ChaosOptions, vault: Path | None, tmp_path: Path, mode: str) -> None:
+    outcome = run_chaos(options, vault, tmp_path / "evidence", print)
+    if outcome.problems:  # An `assert` would show only the first problem.
+        command = f"make chaos MINUTES=1 MODE={mode} SEED={options.seed}"
+        pytest.fail(f"{outcome.report()}\nto repeat these faults: {command}", pytrace=False)
+    print(outcome.report())
+    assert outcome.stats["failed calls"] == 0
+    assert outcome.stats["keys left"] == 0
 
 
 def test_no_call_fails_and_no_key_is_orphaned_when_daemons_are_killed_repeatedly(
     vault_binary: Path, tmp_path: Path
 ) -> None:
-    outcome = run_chaos(ChaosOptions(SECONDS, SEED), vault_binary, tmp_path / "evidence", print)
-    print(outcome.table())
-    assert outcome.problems == [], f"make chaos MINUTES=1 SEED={SEED}"
-    assert outcome.stats["failed calls"] == 0
-    assert outcome.stats["keys left"] == 0
+    run_and_check(ChaosOptions(SECONDS, SEED), vault_binary, tmp_path, "single")
 
 
 @pytest.mark.full
 def test_no_call_fails_and_no_key_is_orphaned_when_the_raft_leader_is_killed_repeatedly(
     vault_binary: Path, tmp_path: Path
 ) -> None:
-    outcome = run_chaos(
-        ChaosOptions(SECONDS, SEED, raft=True), vault_binary, tmp_path / "evidence", print
-    )
-    print(outcome.table())
-    assert outcome.problems == [], f"make chaos MINUTES=1 MODE=raft SEED={SEED}"
-    assert outcome.stats["failed calls"] == 0
-    assert outcome.stats["keys left"] == 0
+    run_and_check(ChaosOptions(SECONDS, SEED, raft=True), vault_binary, tmp_path, "raft")
 
 
-@pytest.mark.full
 def test_no_call_fails_and_no_key_is_orphaned_when_two_daemons_share_the_embedded_store(
     tmp_path: Path,
 ) -> None:
-    options = ChaosOptions(SECONDS, SEED, embedded=True)
-    outcome = run_chaos(options, None, tmp_path / "evidence", print)
-    print(outcome.table())
-    assert outcome.problems == [], f"make chaos MINUTES=1 MODE=embedded SEED={SEED}"
-    assert outcome.stats["failed calls"] == 0
-    assert outcome.stats["keys left"] == 0
+    run_and_check(ChaosOptions(SECONDS, SEED, embedded=True), None, tmp_path, "embedded")
 
 
 @pytest.mark.full
@@ -61,7 +55,4 @@ def test_no_call_fails_and_no_target_stalls_while_the_previous_release_runs_too(
     vault_binary: Path, tmp_path: Path, released: Callable[[str], Path]
 ) -> None:
     options = ChaosOptions(SECONDS, RELEASES_SEED, release=released(PREVIOUS))
-    outcome = run_chaos(options, vault_binary, tmp_path / "evidence", print)
-    print(outcome.table())
-    assert outcome.problems == [], f"make chaos MINUTES=1 MODE=releases SEED={RELEASES_SEED}"
-    assert outcome.stats["failed calls"] == 0
+    run_and_check(options, vault_binary, tmp_path, "releases")

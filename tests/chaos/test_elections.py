@@ -16,7 +16,9 @@ from tests.support.processes.harness import FIELD, eventually
 ELECTIONS = 10
 TARGETS = 30
 SIGN_UPS = 4
-CLAIM_SECONDS = 300
+WAIT_SECONDS = 600
+CLAIM_SECONDS = 2 * WAIT_SECONDS
+"""A daemon that waited for its own claim to expire would not finish its work within the wait."""
 
 
 def configure(host, receiver):
@@ -71,7 +73,7 @@ def hold_election(testbed, daemon, customers, rotated_first, link):
     elected_at = time.monotonic()
     cluster.restart(leader, kill=True)
     for name in names:
-        eventually(lambda name=name: is_finished(name), f"a key for {name}", 2 * CLAIM_SECONDS)
+        eventually(lambda name=name: is_finished(name), f"a key for {name}", WAIT_SECONDS)
     delay = time.monotonic() - elected_at
     # The reload starts a resync, which queues behind the work that could rotate a target again.
     resyncs = host.audit.read_text().count('"resync"')
@@ -84,7 +86,7 @@ def hold_election(testbed, daemon, customers, rotated_first, link):
 
 
 @pytest.mark.full
-@pytest.mark.timeout(ELECTIONS * CLAIM_SECONDS)
+@pytest.mark.timeout(ELECTIONS * WAIT_SECONDS)
 def test_elections_cause_no_notification_no_failed_call_and_no_second_rotation(
     vault_binary, tmp_path, receiver
 ):
@@ -104,7 +106,6 @@ def test_elections_cause_no_notification_no_failed_call_and_no_second_rotation(
             )
             print(f"election {election}: all work was finished {delay:.1f} s after it")
             assert [name for name in keys if len(keys[name]) != 1] == []
-            assert delay < CLAIM_SECONDS / 2, "the daemon waited for its own claim to expire"
         testbed.consumers.stop()
         assert testbed.consumers.failures == []
         assert receiver.messages == []

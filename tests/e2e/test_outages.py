@@ -35,7 +35,7 @@ DUE_SOON = POLICY | {
     "every": '"8s"',
     "drain": '{ quiet_for = "1s", deadline = "6s", then = "disable", evidence = "usage" }',
 }
-EXPIRING = 'key = { expires_in = "1m" }'
+EXPIRING = 'key = { expires_in = "10m" }'
 """Makes retries come sooner, because the served key expires soon. It must outlive the outage."""
 
 JSON = {"Content-Type": "application/json"}

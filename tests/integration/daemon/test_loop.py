@@ -177,19 +177,28 @@ def test_a_missing_token_is_logged_once_and_read_again_later(
     stand.path.write_text(text.replace('{ env = "STAND_VAULT_TOKEN" }', f'{{ file = "{file}" }}'))
     file.write_text(stand.sandbox.vault.add_token(ttl=timedelta(hours=1)))
     clock = ShiftedClock()
+    # If another job needs the token before the renewal does, that job declares an outage.
+    recoveries = {
+        "failed to renew the Vault token": "logged in to Vault again",
+        "Vault is unavailable": "Vault is available again",
+    }
+
+    def has_recovered() -> bool:
+        return all(end in caplog.text for start, end in recoveries.items() if start in caplog.text)
+
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "billing-api")
         file.unlink()
         clock.shift = timedelta(hours=2)
         wait_for_heartbeats(daemon, 3)
         clock.shift = timedelta(hours=4)
-        eventually(lambda: "failed to renew the Vault token" in caplog.text, "it is told")
+        eventually(lambda: any(start in caplog.text for start in recoveries), "an error is logged")
         clock.shift = timedelta(hours=5)
         wait_for_heartbeats(daemon, 3)
         file.write_text(stand.sandbox.vault.add_token(ttl=timedelta(hours=1)))
         clock.shift = timedelta(hours=6)
-        eventually(lambda: "logged in to Vault again" in caplog.text, "it is let in")
-    assert caplog.text.count("failed to renew the Vault token") == 1
+        eventually(has_recovered, "the recovery is logged")
+    assert max(map(caplog.text.count, recoveries)) == 1
 
 
 def test_one_targets_failure_does_not_block_other_targets(stand: Stand) -> None:
