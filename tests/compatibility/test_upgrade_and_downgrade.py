@@ -46,7 +46,6 @@ def test_an_upgrade_finishes_every_stage_without_a_failed_application_call(
 
 
 @pytest.mark.slow
-@pytest.mark.full
 def test_a_downgrade_finishes_every_stage_without_a_failed_application_call(
     stand: Stand, released: Released
 ) -> None:

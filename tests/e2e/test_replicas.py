@@ -105,7 +105,6 @@ def test_three_daemons_share_the_work_and_continue_when_one_is_killed(
     assert fleet.report().failures == ()
 
 
-@pytest.mark.full
 def test_a_daemon_that_was_paused_until_its_claims_expired_does_no_harm_when_resumed(
     make_installation: Callable[..., Installation],
 ) -> None:

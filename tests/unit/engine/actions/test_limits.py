@@ -34,7 +34,6 @@ def max_overspend(year: Year) -> float:
 
 
 @pytest.mark.slow
-@pytest.mark.full
 def test_a_target_can_spend_its_limit_and_barely_more_despite_rotations_and_crashes() -> None:
     year = Year(TARGETS, WANTS, crash_rate=0.006, seed=5)
     year.run_until(year.now + timedelta(days=DAYS), rotate=0.03)
