@@ -20,23 +20,30 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools test-tools demo test test-slow test-deployment test-full test-new-vault test-clients drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs transcripts pictures format lock lock-clients dist release clean
+.PHONY: help help-all venv tools test-tools demo test test-integration test-slow test-deployment test-release test-long test-fault-table test-long-deployment test-full test-new-vault test-clients drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs transcripts pictures format lock lock-clients dist release clean
 
 # --no-compile: Python compiles the modules that are imported, which are a fraction of those installed.
 PIP_INSTALL = $(BIN)/python -m pip install --no-compile --quiet --disable-pip-version-check
 
+CORES = $$(getconf _NPROCESSORS_ONLN)
 # Twice as many workers as cores, because tests often wait for a server or a child process.
-PYTEST = $(BIN)/python -m pytest -n $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )) --dist loadfile --no-loadscope-reorder
+WORKERS = $$(( 2 * $(CORES) ))
+PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
+
+QUICK_FOLDERS := tests/unit tests/contract tests/compatibility tests/integration/adapters tests/smoke
 
 ##@ Every day
 
 demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
 	$(BIN)/python -m rotator demo $(ARGS)
 
-test: test-tools  ## run the tests for every commit; ARGS="-k name" is passed to pytest
-	$(PYTEST) -m "not slow and not full" $(ARGS)
+# Few of these tests wait, and each further worker would collect all of them again.
+test: WORKERS = $(CORES)
+# pytest uses `testpaths` only if ARGS names no path.
+test: test-tools  ## run the quick tests; ARGS="PATH -k NAME" is passed to pytest
+	$(PYTEST) -m "not slow and not full" -o testpaths="$(QUICK_FOLDERS)" $(ARGS)
 
-lint: venv  ## check style, formatting, types, the direction of imports, workflows and the documentation
+lint: venv  ## check style, types, imports, workflows and the documentation
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
@@ -50,12 +57,15 @@ format: venv  ## format the code and apply the linter's automatic fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-docs: venv  ## regenerate the reference tables in docs/ and the audit event schema
+docs: venv  ## regenerate the reference tables and the audit event schema
 	$(BIN)/python -m docs.tables
 
 ##@ Before a merge
 
-test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaustive suites
+test-integration: test-tools  ## run the other short tests: the commands, the daemon and the documentation
+	$(PYTEST) -m "not slow and not full" $(QUICK_FOLDERS:%=--ignore=%) $(ARGS)
+
+test-slow: tools  ## run the end-to-end tests, the fault tables and short chaos runs
 	$(PYTEST) -m "slow and not full" $(ARGS)
 
 test-deployment: tools  ## test Docker, Kubernetes, systemd and the status page (needs root on Debian)
@@ -64,13 +74,25 @@ test-deployment: tools  ## test Docker, Kubernetes, systemd and the status page 
 	@$(BIN)/python -m tests.deployment.downloads
 	$(BIN)/python -m pytest -n 2 --dist loadgroup --no-loadscope-reorder -m "not full" tests/deployment tests/e2e/browser $(ARGS)
 
-coverage: tools  ## list the lines that `test` and `test-slow` never reach
+coverage: tools  ## list the lines that `test`, `test-integration` and `test-slow` never reach
 	$(PYTEST) -m "not full" --cov $(ARGS)
 
-##@ Long runs (tests/README.md says when to run each)
+##@ Before a release
 
-test-full: tools  ## run everything but the deployment and client tests, with whole tables, chaos and all releases
-	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
+RELEASE_PARTS := test-long test-fault-table test-clients test-new-vault test-long-deployment
+
+test-release:  ## run the five targets below, which a release requires beside .ci/run
+	$(MAKE) --jobs=1 --keep-going $(RELEASE_PARTS)
+
+test-long: tools  ## run the tests marked `full`, except the deployment tests
+	ROTATOR_TEST_FULL=1 $(PYTEST) -m full $(ARGS)
+
+test-fault-table: WORKERS = $(CORES)
+test-fault-table: tools  ## inject every fault at every call of a rotation
+	ROTATOR_TEST_FULL=1 $(PYTEST) --dist load tests/unit/engine/resilience/test_fault_table.py $(ARGS)
+
+test-long-deployment:  ## run the deployment tests marked `full` (needs root on Debian)
+	$(MAKE) test-deployment ARGS="-m full $(subst ",\",$(ARGS))"
 
 VAULT_TESTS := tests/contract/test_vault_stores.py tests/integration/adapters/vault \
 	tests/integration/cli/vault tests/integration/cli/vault_policy tests/e2e/test_first_day.py
@@ -94,6 +116,11 @@ $(CLIENTS)/.installed: tests/clients/requirements.txt tests/clients/package-lock
 	@cp tests/clients/package.json tests/clients/package-lock.json $(CLIENTS)
 	@$(NPM) ci --prefix $(CLIENTS)
 	@touch $@
+
+##@ Long runs (tests/README.md says when to run each)
+
+test-full: tools  ## run everything but the deployment and client tests, with every table whole
+	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
 
 # Its own virtual environment, created again for each run, so that .venv keeps the locked versions.
 DRIFT := build/drift
@@ -187,9 +214,15 @@ clean:  ## remove .venv and every cache in this folder
 	rm -rf $(VENV) build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-help:  ## list these targets
-	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } \
-		/^[a-z-]+:.*## / { printf "  make %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+LIST_TARGETS = awk -F ':.*\#\# ' '/^\#\#@ / { if (++groups > $(1)) exit; printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } \
+	/^[a-z-]+:.*\#\# / { printf "  make %-$(2)s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+help:
+	@$(call LIST_TARGETS,1,7)
+	@printf '\nBefore a merge, run `bash .ci/run`. `make help-all` lists the other targets.\n'
+
+help-all:
+	@$(call LIST_TARGETS,99,23)
 
 $(VENV)/.created:
 	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(f"Python 3.11 or newer is needed, but $(PYTHON) is {v[0]}.{v[1]}: name a newer one, as in make PYTHON=python3.13 $(MAKECMDGOALS)" if v < (3, 11) else 0)'
@@ -219,7 +252,7 @@ $(VENV)/.demo: requirements/run.txt | $(VENV)/.created
 	@$(PIP_INSTALL) --require-hashes -r requirements/run.txt
 	@touch $@
 
-# Earlier names, which `make help` does not list.
+# Earlier names, which `make help-all` does not list.
 .PHONY: examples pairs day prices midnight
 examples: test-properties
 pairs: test-fault-pairs

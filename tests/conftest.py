@@ -75,7 +75,7 @@ def pytest_itemcollected(item):
     if "released" in item.fixturenames:
         item.add_marker(pytest.mark.slow)
     is_fast = not (item.get_closest_marker("slow") or item.get_closest_marker("full"))
-    # `make test` runs the first case of a costly table, and `make test-slow` the others.
+    # The first case of a costly table is a short test, and `make test-slow` runs the others.
     if is_fast and item.get_closest_marker("table"):
         tables = item.parent.stash.setdefault(_TABLES_WITH_A_FAST_CASE, set())
         if item.originalname in tables:
@@ -84,7 +84,7 @@ def pytest_itemcollected(item):
 
 
 def pytest_collection_modifyitems(config, items):
-    """Mix the files of `make test`, in the same order for every run.
+    """Mix the files of the short tests, in the same order for every run.
 
     Files that mostly wait, such as the daemon's, are neighbors, and would leave the cores idle if
     they ran together. The core's short files come last, so that the workers finish together.

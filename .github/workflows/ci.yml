@@ -31,9 +31,18 @@ jobs:
       # The workspace belongs to the runner's user, and git refuses another user's repository.
       - run: chown -R 0:0 .
       - run: bash .ci/run
+      - name: Keep the evidence of failed chaos runs
+        if: failure()
+        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with:
+          name: evidence-gate
+          path: |
+            /tmp/pytest-of-*/**/evidence
+            /tmp/rotator-chaos-*
+          if-no-files-found: ignore
 
   test:
-    name: make test on Python ${{ matrix.python }}
+    name: the short tests on Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -49,4 +58,4 @@ jobs:
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
           python-version: ${{ matrix.python }}
-      - run: make test
+      - run: make test test-integration

@@ -13,6 +13,11 @@ jobs:
     permissions:
       contents: read
 
+  test-release:
+    uses: ./.github/workflows/test-release.yml # zizmor: ignore[self-repository] as above
+    permissions:
+      contents: read
+
   # A pushed image cannot be taken back, so a trial build comes first. This job cannot sign or publish,
   # because twine's dependencies are not locked.
   check:
@@ -29,7 +34,7 @@ jobs:
           .ci/check-dist
 
   publish:
-    needs: [test, check]
+    needs: [test, test-release, check]
     runs-on: ubuntu-24.04
     environment: release
     permissions:

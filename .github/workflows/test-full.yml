@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-full, test-new-vault, test-clients, test-fault-pairs, simulate SEEDS=20000, chaos MINUTES=30]
+        target: [test-full, test-fault-pairs, simulate SEEDS=20000, chaos MINUTES=30]
     steps:
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
         with:
@@ -27,26 +27,12 @@ jobs:
       - run: xargs make <<< "$TARGET"
         env:
           TARGET: ${{ matrix.target }}
-
-  deployment:
-    name: the life of a deployment on Kubernetes and Docker, and other long deployment tests
-    runs-on: ubuntu-24.04
-    timeout-minutes: 150
-    permissions:
-      contents: read
-    # The tests of systemd, containers and Kubernetes need root on Debian, and namespaces of their own.
-    container:
-      image: docker.io/library/debian:12
-      options: --privileged
-    steps:
-      - name: Tools
-        run: |
-          apt-get update
-          apt-get install --yes --no-install-recommends ca-certificates curl git jq make procps python3-venv
-      - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
+      - name: Keep the evidence of failed chaos runs
+        if: failure()
+        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
-          fetch-depth: 0 # tests run the programs of earlier releases
-          persist-credentials: false
-      # The workspace belongs to the runner's user, and git refuses another user's repository.
-      - run: chown -R 0:0 .
-      - run: make test-deployment ARGS="-m full"
+          name: evidence-${{ strategy.job-index }}
+          path: |
+            /tmp/pytest-of-*/**/evidence
+            /tmp/rotator-chaos-*
+          if-no-files-found: ignore

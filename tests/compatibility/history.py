@@ -34,7 +34,7 @@ PREVIOUS = list(COMMITS)[-1]
 
 
 def upgrades_from(releases: Iterable[str] = COMMITS) -> list[Any]:
-    """Return releases as test parameters. All but the previous one run only in `make test-full`."""
+    """Return releases as test parameters. All but the previous one are marked `full`."""
     return [
         pytest.param(release, marks=() if release == PREVIOUS else pytest.mark.full)
         for release in releases

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import sys
 import tomllib
 import warnings
@@ -124,3 +125,36 @@ def test_notifications_need_no_extra_and_the_released_extra_stays_valid() -> Non
     project = pyproject()["project"]
     assert "apprise" in {Requirement(line).name for line in project["dependencies"]}
     assert project["optional-dependencies"]["notify"] == []
+
+
+def read_workflow(name: str) -> dict[str, Any]:
+    return yaml.safe_load((ROOT / ".github/workflows" / name).read_text())["jobs"]
+
+
+def test_the_gate_and_the_matrix_run_the_short_tests_of_every_folder() -> None:
+    assert read_workflow("ci.yml")["test"]["steps"][-1] == {"run": "make test test-integration"}
+    gate = re.findall(r"make (test\S*)", (ROOT / ".ci/run").read_text())
+    assert {"test", "test-integration", "test-slow", "test-deployment"} <= set(gate)
+
+
+def test_nothing_is_published_before_each_part_of_the_release_tests_has_passed() -> None:
+    parts = re.search(r"(?m)^RELEASE_PARTS := (.+)", (ROOT / "Makefile").read_text())[1].split()
+    jobs = read_workflow("test-release.yml")
+    last_part = jobs["deployment"]["steps"][-1]["run"].removeprefix("make ")
+    assert [*jobs["run"]["strategy"]["matrix"]["target"], last_part] == parts
+    release = read_workflow("release.yml")
+    required = {release[name].get("uses") for name in release["publish"]["needs"]}
+    assert {"./.github/workflows/ci.yml", "./.github/workflows/test-release.yml"} <= required
+
+
+def test_make_help_fits_half_a_screen_and_names_the_list_of_all_targets() -> None:
+    def make(target: str) -> str:
+        command = ["make", "--no-print-directory", target]
+        return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+
+    lines = make("help").splitlines()
+    assert len(lines) <= 12
+    assert max(map(len, lines)) <= 80
+    assert "make help-all" in lines[-1]
+    described = re.findall(r"(?m)^([a-z-]+):.*## ", (ROOT / "Makefile").read_text())
+    assert re.findall(r"(?m)^  make (\S+)", make("help-all")) == described

@@ -1,0 +1,62 @@
+# The parts of `make test-release`. They also run weekly, so that none is stale when a release needs it.
+name: Release tests
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_call:
+  workflow_dispatch:
+
+permissions: {}
+
+jobs:
+  run:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    permissions:
+      contents: read
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-long, test-fault-table, test-clients, test-new-vault]
+    steps:
+      - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
+        with:
+          fetch-depth: 0 # tests run the programs of earlier releases
+          persist-credentials: false
+      - run: make "$TARGET"
+        env:
+          TARGET: ${{ matrix.target }}
+      - name: Keep the evidence of failed chaos runs
+        if: failure()
+        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with:
+          name: evidence-${{ strategy.job-index }}
+          path: |
+            /tmp/pytest-of-*/**/evidence
+            /tmp/rotator-chaos-*
+          if-no-files-found: ignore
+
+  deployment:
+    name: make test-long-deployment
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    permissions:
+      contents: read
+    # The tests of systemd, containers and Kubernetes need root on Debian, and namespaces of their own.
+    container:
+      image: docker.io/library/debian:12
+      options: --privileged
+    steps:
+      - name: Tools
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends ca-certificates curl git jq make procps python3-venv
+      - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
+        with:
+          fetch-depth: 0 # tests run the programs of earlier releases
+          persist-credentials: false
+      # The workspace belongs to the runner's user, and git refuses another user's repository.
+      - run: chown -R 0:0 .
+      - run: make test-long-deployment
