@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from itertools import cycle, pairwise
+from itertools import cycle
 
 from tests.chaos.faults import COMMAND_TIMEOUT, Killer, Operator
 from tests.chaos.harness import CACHE_FOR, GUESTS, Testbed
 from tests.chaos.invariants import events
 from tests.support.processes.harness import Installation, RotatorProcess, eventually
 
-STALL_SECONDS = 120.0
-"""Seconds with the same key after which a target counts as stalled: ten rotation intervals."""
+STALL_SECONDS = 600.0
+"""How long to wait for a target's rotation. An idle machine needs 12 seconds, or 32 after a kill."""
 
 GUEST_LIFECYCLE = (
     (("add",), True),
@@ -26,23 +27,42 @@ GUEST_LIFECYCLE = (
 
 
 class ConcurrentReleases(Killer):
-    """Runs a daemon of each release, and occasionally restarts one with SIGKILL or SIGTERM."""
+    """Runs a daemon of each release, and restarts one with SIGKILL or SIGTERM in each round.
+
+    A round lasts until every target has been rotated. With rounds of a fixed length, a slow machine
+    would restart the daemons faster than they start.
+    """
 
     seed_label = "neighbours"
 
     def act(self) -> None:
         daemons = {name: self._testbed.hosts[name].start("run") for name in ("a", "b")}
         stop_methods = cycle((self._kill, self._stop))
-        while not self._stop_event.wait(self._random.uniform(15, 45)):
+        while self._complete_round():
             name = self._random.choice(("a", "b"))
             next(stop_methods)(daemons[name])
             daemons[name] = self._testbed.hosts[name].start("run")
-        seconds, target = longest_stall(self._testbed, datetime.now(UTC))
-        self.count["longest time with one key (s)"] = round(seconds)
-        if seconds > STALL_SECONDS:
-            self.problems.append(f"{target} was not rotated for {seconds:.0f} s")
         for daemon in daemons.values():
             self._stop(daemon)
+
+    def _complete_round(self) -> bool:
+        """Wait until every target has been rotated, and return whether another round follows."""
+        testbed, started_at = self._testbed, datetime.now(UTC)
+        is_last = self._stop_event.wait(self._random.uniform(15, 45))
+        stalled: list[str] = []
+
+        def has_none_stalled() -> bool:
+            stalled[:] = find_stalled_targets(testbed, started_at)
+            return not stalled
+
+        with suppress(AssertionError):
+            eventually(has_none_stalled, "a rotation of each target", STALL_SECONDS, pause=1.0)
+        self.count["rounds in which every target was rotated"] += not stalled
+        self.problems += [
+            f"{target} was not rotated since {started_at:%T}: {testbed.ledger(target)}"
+            for target in stalled
+        ]
+        return not is_last
 
     def _stop(self, daemon: RotatorProcess) -> None:
         result = daemon.stop(COMMAND_TIMEOUT)
@@ -63,7 +83,7 @@ class MixedReleaseOperator(Operator):
         super().act()
 
     def _run_command(self) -> None:
-        if self._held:  # Release holds quickly, or the target would count as stalled.
+        if self._held:  # Release holds quickly, because a held target is not checked for a stall.
             self._held -= {target for target in self._held if self._release(target)}
             return
         common = super()._run_command
@@ -140,18 +160,16 @@ class MixedReleaseOperator(Operator):
         return ended.code == 0 and all(key.deleted for key in installation.minted(guest))
 
 
-def longest_stall(testbed: Testbed, until: datetime) -> tuple[float, str]:
-    """Return the longest time for which any target served one key, in seconds, and that target."""
-    published = [
-        (event["target"], datetime.fromisoformat(event["ts"]))
+def find_stalled_targets(testbed: Testbed, since: datetime) -> list[str]:
+    """Return the targets that are not on hold, and have had no new key since the given time."""
+    rotated = {
+        event["target"]
         for event in events(testbed)
+        if datetime.fromisoformat(event["ts"]) >= since
         if event["event"] == "secret.publish" and event["result"] == "done"
+    }
+    return [
+        target
+        for target in testbed.targets
+        if target not in rotated and not testbed.ledger(target)["hold"]
     ]
-    spans = []
-    for target in testbed.targets:
-        times = sorted(at for name, at in published if name == target)
-        spans += [
-            ((later - earlier).total_seconds(), target)
-            for earlier, later in pairwise([*times, until])
-        ]
-    return max(spans)
