@@ -37,6 +37,8 @@ QUICK_FOLDERS := tests/unit tests/contract tests/compatibility tests/integration
 demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
 	$(BIN)/python -m rotator demo $(ARGS)
 
+# One worker for each core, because each worker collects all tests again.
+test: WORKERS = $(CORES)
 # pytest uses `testpaths` only if ARGS names no path.
 test: test-tools  ## run the quick tests; ARGS="PATH -k NAME" is passed to pytest
 	$(PYTEST) -m "not slow and not full" -o testpaths="$(QUICK_FOLDERS)" $(ARGS)
