@@ -7,6 +7,7 @@ compare the responses with those of a real server.
 from __future__ import annotations
 
 import json
+import math
 import random
 import re
 import secrets
@@ -103,6 +104,7 @@ class _Token:
     ttl: timedelta | None
     """None if the token never expires."""
     expires_at: datetime | None
+    replicated_at: datetime | None = None
 
     def seconds_left(self, now: datetime) -> int:
         """Return the seconds until the token expires, or 0 if it never does."""
@@ -123,6 +125,10 @@ class SimulatedVault:
         self.now = now
         """Vault's clock. Replace it to simulate clock skew."""
         self.sealed = False
+        self.node_fault: int | None = None
+        """The health status 474 (a standby without an active node) or 530 (a removed node)."""
+        self.login_lag = timedelta()
+        """How long a login's token gets status 412, as from a lagging performance standby."""
         self.lock = threading.RLock()
         self.secrets: dict[str, dict[int, Version]] = {}
         """The versions of each secret, by its path in the engine. The highest is current."""
@@ -135,6 +141,7 @@ class SimulatedVault:
         self._tokens: dict[str, _Token] = {}
         self._policies: dict[str, Mapping[str, set[str]]] = {"default": _DEFAULT_POLICY}
         self._roles: dict[tuple[str, str], tuple[str, ...]] = {}
+        self._remaining_uses: dict[str, float] = {}
 
     # --- secrets
 
@@ -262,21 +269,28 @@ class SimulatedVault:
         with self.lock:
             self._tokens.pop(token, None)
 
-    def add_approle(self, policies: tuple[str, ...]) -> tuple[str, str]:
-        """Create an AppRole, and return its role ID and a secret ID."""
+    def add_approle(self, policies: tuple[str, ...], *, uses: int = 0) -> tuple[str, str]:
+        """Create an AppRole, and return its role ID and a secret ID, for `uses` logins if not 0."""
         ids = (
             str(uuid.UUID(bytes=self._random_bytes(16))),
             str(uuid.UUID(bytes=self._random_bytes(16))),
         )
         self._roles[ids] = policies
+        self._remaining_uses[ids[1]] = uses or math.inf
         return ids
 
     def login(self, role_id: Any, secret_id: Any) -> dict[str, Any]:
         """Log in with an AppRole, and return the `auth` block of the response."""
-        if (role_id, secret_id) not in self._roles:
+        if (role_id, secret_id) not in self._roles or not self.has_secret_id(secret_id):
             raise VaultError(400, "invalid role or secret ID")
+        self._remaining_uses[secret_id] -= 1
         token = self.add_token(self._roles[role_id, secret_id], ttl=timedelta(hours=1))
+        self._tokens[token].replicated_at = self.now() + self.login_lag if self.login_lag else None
         return self.auth(self._tokens[token])
+
+    def has_secret_id(self, secret_id: Any) -> bool:
+        """Return whether a secret ID exists. Vault deletes a secret ID after its last use."""
+        return self._remaining_uses.get(secret_id, 0) > 0
 
     def check(self, token: str | None, path: str, capability: str) -> _Token:
         """Return the token's record if it is valid and has the capability, or else raise a 403."""
@@ -286,6 +300,8 @@ class SimulatedVault:
         if record is None or (record.expires_at is not None and record.expires_at <= self.now()):
             problems = "\n\t* permission denied\n\t* invalid token\n\n"
             raise VaultError(403, f"2 errors occurred:{problems}")
+        if record.replicated_at is not None and self.now() < record.replicated_at:
+            raise VaultError(412, "required index state not present")
         if not self.capabilities(record, path) & {"root", capability}:
             raise VaultError(403, "1 error occurred:\n\t* permission denied\n\n")
         return record
@@ -410,7 +426,9 @@ def _handle_request(  # noqa: C901
     if path in {"sys/health", "sys/seal-status"}:
         health = {"initialized": True, "sealed": vault.sealed, "version": VERSION}
         if path == "sys/health":
-            health["standby"] = vault.sealed
+            health["standby"] = vault.sealed or vault.node_fault is not None
+            if vault.node_fault is not None:
+                return JSONResponse(health, vault.node_fault)
         sealed_status = request.query_params.get("sealedcode", "503")
         return JSONResponse(
             health, int(sealed_status) if vault.sealed and path == "sys/health" else 200
@@ -420,6 +438,11 @@ def _handle_request(  # noqa: C901
     match method, path.split("/", 2):
         case "POST", ["auth", "approle", "login"]:
             return _success_response(auth=vault.login(body.get("role_id"), body.get("secret_id")))
+        case "POST", ["auth", "approle", route] if route.endswith("/secret-id/lookup"):
+            vault.check(token, path, "update")
+            if not vault.has_secret_id(body.get("secret_id")):
+                return None
+            return _success_response({"expiration_time": "0001-01-01T00:00:00Z"})
         case "GET", ["auth", "token", "lookup-self"]:
             return _success_response(vault.lookup(vault.check(token, path, "read")))
         case "POST", ["auth", "token", "renew-self"]:

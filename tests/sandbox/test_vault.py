@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from email.utils import parsedate_to_datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -228,6 +229,27 @@ def test_the_simulated_vault_responds_as_the_real_one_does(pair: Pair) -> None:
     pair.compare(AS_ROLE, (ours, real))
     pair.compare(AS_UNAUTHENTICATED, (None, None))
     pair.compare(AS_UNAUTHENTICATED, ("hvs.unknown", "hvs.unknown"))
+
+
+def test_the_lookup_of_a_secret_id_has_no_content_after_its_last_use(pair: Pair) -> None:
+    real = partial(call, pair.real.address, pair.real.root_token)
+    real("POST", "sys/auth/approle", {"type": "approle"})
+    real("POST", "auth/approle/role/r", {"secret_id_num_uses": 1})
+    real_ids = (
+        real("GET", "auth/approle/role/r/role-id")[1]["data"]["role_id"],
+        real("POST", "auth/approle/role/r/secret-id", {})[1]["data"]["secret_id"],
+    )
+    ours = partial(call, pair.sandbox.vault_url, pair.sandbox.vault_token)
+    responses = []
+    for send, (role_id, secret_id) in (
+        (ours, pair.sandbox.vault.add_approle((), uses=1)),
+        (real, real_ids),
+    ):
+        lookup = ("POST", "auth/approle/role/r/secret-id/lookup", {"secret_id": secret_id})
+        login = ("POST", "auth/approle/login", {"role_id": role_id, "secret_id": secret_id})
+        responses.append([send(*step)[:2] for step in (lookup, login, lookup, login)])
+        assert [status for status, _ in responses[-1]] == [200, 200, 204, 400]
+    assert differences(responses[0][0][1], responses[1][0][1]) == []
 
 
 def test_a_sealed_simulated_vault_responds_as_a_sealed_real_one_does(pair: Pair) -> None:

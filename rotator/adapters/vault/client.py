@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any
+from http import HTTPStatus
 
 from hvac.api import SystemBackend, auth_methods
 from hvac.utils import format_url
@@ -24,7 +24,7 @@ from rotator.adapters.vault.errors import (
 from rotator.adapters.vault.login import AppRoleLogin, LoginMethod, TokenLogin, parse_ttl
 from rotator.adapters.vault.token import CachedToken, VaultTokenManager
 from rotator.core.scheduling.timestamps import parse_timestamp
-from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
+from rotator.errors import Problem, RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.network.sanitize import sanitize_message
 from rotator.ports import Clock
 from rotator.wait_budget import WaitBudget
@@ -38,6 +38,18 @@ _CHECK_ROLE_HINT = (
     "the token comes from rotator's own login: check that the role in vault.auth grants the policy "
     "that `rotator vault-policy` prints, and that its `token_bound_cidrs` include this machine"
 )
+
+_FAULTY_NODES = {
+    474: Problem(
+        "the node is a standby that cannot reach the active node",
+        "run `vault status` on each node, and start or unseal nodes until one becomes active",
+    ),
+    530: Problem(
+        "the node was removed from its cluster",
+        "take it out of the load balancer, or set vault.address to a node of the cluster",
+    ),
+}
+"""The statuses of the health endpoint that Vault 1.19 added."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +75,7 @@ class VaultHealth:
     """A server's status from the unauthenticated health endpoint.
 
     Attributes:
-        skipped_node: whether the same address first led to a sealed or uninitialized node.
+        skipped_node: whether the same address first led to a sealed or otherwise faulty node.
     """
 
     sealed: bool
@@ -163,12 +175,14 @@ class VaultClient:
         changes: bool = False,
         absent: bool = False,
         keeps_token: bool = False,
+        accepts: Container[int] = (),
     ) -> VaultResponse:
         """Send a request with rotator's token, and return Vault's response.
 
         A 403 means that the request had no effect, so even a write is retried after one: with the
         same token once it has replicated, if it is new, and then once with a replacement token.
-        Otherwise only reads are retried, as `VaultConnection.send` describes.
+        A standby's 412 gets the same wait for a new token. Otherwise only reads are retried, as
+        `VaultConnection.send` describes.
 
         Args:
             operation: a short name of the request, for messages.
@@ -176,6 +190,7 @@ class VaultClient:
             changes: whether the request is a write.
             absent: whether to return a 404 for a missing or deleted secret instead of raising.
             keeps_token: whether to accept a 403 without trying a replacement token.
+            accepts: further statuses that count as a success, even without JSON.
 
         Raises:
             UnauthorizedError: Vault rejects the token or the login.
@@ -184,24 +199,28 @@ class VaultClient:
             TransientError, OutcomeUnknownError: as for `VaultConnection.send`.
         """
 
-        def send(cached_token: CachedToken) -> VaultResponse | None:
-            try:
-                response = self._connection.send(
-                    operation, call, cached_token.grant.token, changes=changes, absent=absent
-                )
-            except UnauthorizedError:
-                return None  # an invalid token and a missing capability look the same
+        def send(cached_token: CachedToken) -> VaultResponse:
+            token = cached_token.grant.token
+            response = self._connection.send(
+                operation, call, token, changes=changes, absent=absent, accepts=accepts
+            )
             cached_token.accepted.set()
             return response
 
+        def send_after_replication(cached_token: CachedToken) -> VaultResponse:
+            is_new = not cached_token.accepted.is_set() and not isinstance(self._login, TokenLogin)
+            try:
+                return send(cached_token)
+            except ServiceError as error:
+                may_lag = is_new and _may_be_replication_lag(error)
+                if not (may_lag and self._await_replication(operation, cached_token)):
+                    raise
+            return send(cached_token)
+
         cached_token = self._token_manager.get_token()
         for is_last_attempt in (keeps_token, True):
-            is_new = not cached_token.accepted.is_set() and not isinstance(self._login, TokenLogin)
-            response = send(cached_token)
-            if response is None and is_new and self._await_replication(operation, cached_token):
-                response = send(cached_token)
-            if response is not None:
-                return response
+            with suppress(UnauthorizedError):  # a missing capability looks like an invalid token
+                return send_after_replication(cached_token)
             replacement = (
                 None if is_last_attempt else self._token_manager.replace_rejected(cached_token)
             )
@@ -221,41 +240,41 @@ class VaultClient:
         if cached_token.grant.max_uses:
             return False  # each lookup would consume one of the token's uses
         retries = self.consistency.retries()
-        try:
-            while not (valid := self._is_token_valid(operation, cached_token)) and next(
-                retries, False
-            ):
-                pass
-        except ServiceError:
-            return False
+        while (error := self._look_up_token(operation, cached_token)) is not None:
+            if not _may_be_replication_lag(error):
+                return False
+            if not next(retries, False):
+                break
         cached_token.accepted.set()  # even if it is invalid, so that later calls do not wait again
-        return valid
+        return error is None
 
-    def _is_token_valid(self, operation: str, cached_token: CachedToken) -> bool:
-        """Return whether Vault accepts the token for a lookup of itself."""
+    def _look_up_token(self, operation: str, cached_token: CachedToken) -> ServiceError | None:
+        """Look the token up with itself, and return the error, or None if Vault accepts it."""
         try:
             self._connection.send(
                 operation,
                 lambda adapter: auth_methods.Token(adapter).lookup_self(),
                 cached_token.grant.token,
             )
-        except UnauthorizedError:
-            return False
-        return True
+        except ServiceError as error:
+            return error
+        return None
 
     def _diagnose_permission_denied(
         self, operation: str, cached_token: CachedToken, needs: str
     ) -> UnauthorizedError | RejectedError | TransientError:
         """Return the error for a 403, after checking if the token or its policy is at fault."""
-        try:
-            valid = self._is_token_valid(operation, cached_token)
-        except ServiceError:
-            detail = "permission denied, and the token's validity could not be checked"
-            return TransientError(SERVICE, operation, detail, status=403)
-        if valid:
+        error = self._look_up_token(operation, cached_token)
+        if error is None:
             return RejectedError(
                 SERVICE, operation, *describe_missing_capability(needs), status=403
             )
+        if not isinstance(error, UnauthorizedError):
+            detail = "permission denied, and the token's validity could not be checked"
+            return TransientError(SERVICE, operation, detail, status=403)
+        # Logins are throttled, so this request may not have tried the one that explains the 403.
+        if (rejection := self._token_manager.login_rejection) is not None:
+            return rejection
         advice = self._login.advice if isinstance(self._login, TokenLogin) else _CHECK_ROLE_HINT
         detail = "Vault rejects the token (expired, revoked, or without lookup-self)"
         return UnauthorizedError(SERVICE, operation, detail, advice, status=403)
@@ -341,15 +360,17 @@ class VaultClient:
         """Return the server's health, preferring an unsealed node. This needs no token.
 
         Raises:
-            TransientError: there is no response, the response is not from Vault, or Vault is not
-                initialized.
+            TransientError: there is no response, the response is not from Vault, or the node is
+                not initialized or not part of a working cluster.
             RejectedError: a proxy redirected the request.
         """
         operation = "check health"
         skipped = False
         for _ in self._connection.attempts():
-            health = self._fetch_health(operation)
-            if health.get("sealed") is not True and health.get("initialized") is not False:
+            response = self._fetch_health(operation)
+            health = response.document
+            fault = _FAULTY_NODES.get(response.status)
+            if not (fault or health.get("sealed") is True or health.get("initialized") is False):
                 break
             self._connection.reconnect()
             skipped = True
@@ -364,6 +385,8 @@ class VaultClient:
                 detail = "the response is not from Vault"
                 advice = CHECK_ADDRESS_HINT
             raise TransientError(SERVICE, operation, detail, advice)
+        if fault is not None:
+            raise TransientError(SERVICE, operation, *fault, status=response.status)
         return VaultHealth(
             sealed=health.get("sealed") is True,
             standby=health.get("standby") is True,
@@ -371,10 +394,10 @@ class VaultClient:
             skipped_node=skipped and health.get("sealed") is not True,
         )
 
-    def _fetch_health(self, operation: str) -> Mapping[str, Any]:
-        """Return the body of ``sys/health``.
+    def _fetch_health(self, operation: str) -> VaultResponse:
+        """Return the response of ``sys/health``.
 
-        Status 200 is requested, so that no state is treated as an error.
+        Status 200 is requested for the states that the body shows, so that none is an error.
         """
         return self._connection.send(
             operation,
@@ -387,7 +410,8 @@ class VaultClient:
                 uninit_code=200,
             ),
             root_namespace=True,
-        ).document
+            accepts=_FAULTY_NODES,
+        )
 
     def token(self) -> VaultTokenInfo:
         """Look up rotator's own token, and return its properties, not the token itself.
@@ -463,6 +487,7 @@ class VaultClient:
             needs=f"update on auth/{login.mount}/role/{role}/secret-id/lookup",
             # Vault has just accepted the token, and each login can cost a use of the secret ID.
             keeps_token=True,
+            accepts=(HTTPStatus.NO_CONTENT,),  # for a secret ID that no longer exists
         ).data
         expires_at = datetime.fromisoformat(str(data.get("expiration_time")))
         if expires_at.year == 1:  # Vault writes "never" as year 1
@@ -494,6 +519,14 @@ class VaultClient:
                 return None
             raise
         return {path: frozenset(_as_string_list(data.get(path))) for path in path_list}
+
+
+def _may_be_replication_lag(error: ServiceError) -> bool:
+    """Return whether the error may come from a standby that does not know a new token yet.
+
+    OpenBao answers 403, and Vault Enterprise 412.
+    """
+    return isinstance(error, UnauthorizedError) or error.status == HTTPStatus.PRECONDITION_FAILED
 
 
 def _as_string_list(value: object) -> list[str]:

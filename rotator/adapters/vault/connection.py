@@ -10,7 +10,7 @@ from __future__ import annotations
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -155,6 +155,7 @@ class VaultConnection:
         changes: bool = False,
         absent: bool = False,
         root_namespace: bool = False,
+        accepts: Container[int] = (),
     ) -> VaultResponse:
         """Send a request and return its response.
 
@@ -168,6 +169,7 @@ class VaultConnection:
                 lost.
             absent: whether to return a 404 for a missing or deleted secret instead of raising.
             root_namespace: whether the endpoint exists only in the root namespace.
+            accepts: further statuses that count as a success, even without JSON.
 
         Raises:
             UnauthorizedError: the token is invalid, or its policies do not allow the request.
@@ -176,7 +178,14 @@ class VaultConnection:
         """
         namespace = None if root_namespace else self._settings.namespace
         attempt = partial(
-            self._send_once, operation, call, token, namespace, changes=changes, absent=absent
+            self._send_once,
+            operation,
+            call,
+            token,
+            namespace,
+            changes=changes,
+            absent=absent,
+            accepts=accepts,
         )
         for _ in self.attempts():
             result = self._throttle.send(attempt, self._timeout)
@@ -214,6 +223,7 @@ class VaultConnection:
         *,
         changes: bool,
         absent: bool,
+        accepts: Container[int],
     ) -> VaultResponse | ServiceError:
         """Make one attempt, and return its response or its error.
 
@@ -242,7 +252,12 @@ class VaultConnection:
         finally:
             DEPRIORITIZED_ADDRESSES.reset(context_token)
         return interpret_response(
-            operation, raw, self._transport_config.description, changes=changes, absent=absent
+            operation,
+            raw,
+            self._transport_config.description,
+            changes=changes,
+            absent=absent,
+            accepts=accepts,
         )
 
     def _get_session(self) -> _HvacSession:

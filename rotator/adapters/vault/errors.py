@@ -9,13 +9,14 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, ClassVar
 
 from rotator.errors import (
     CheckAndSetConflictError,
+    MissingMountError,
     OutcomeUnknownError,
     Problem,
     RejectedError,
@@ -112,7 +113,13 @@ class RawVaultResponse:
 
 
 def interpret_response(
-    operation: str, raw: RawVaultResponse, endpoint: str, *, changes: bool, absent: bool
+    operation: str,
+    raw: RawVaultResponse,
+    endpoint: str,
+    *,
+    changes: bool,
+    absent: bool,
+    accepts: Container[int] = (),
 ) -> VaultResponse | ServiceError:
     """Convert a raw response to a `VaultResponse`, or return the error for the caller to raise.
 
@@ -121,6 +128,7 @@ def interpret_response(
         changes: whether the request was a write. An ambiguous response then gives
             `OutcomeUnknownError` instead of `TransientError`.
         absent: whether the 404 for a missing or deleted secret counts as a success.
+        accepts: further statuses that count as a success for this request, even without JSON.
     """
     if raw.truncated_at is not None and raw.status == 200 and raw.body[:1] == b"{" and not changes:
         detail = f"the response is larger than rotator's limit of {raw.truncated_at / 2**20:g} MiB"
@@ -128,7 +136,9 @@ def interpret_response(
     status = raw.status
     document = _parse_json_object(raw.body)
     response = VaultResponse(status, document or {}, parse_http_date(raw.headers.get("Date")))
-    if 200 <= status < 300 and (document is not None or (changes and status == 204)):
+    if status in accepts or (
+        200 <= status < 300 and (document is not None or (changes and status == 204))
+    ):
         return response
     if 300 <= status < 400:
         return _build_redirect_error(operation, raw, changes=changes)
@@ -173,7 +183,12 @@ def interpret_response(
     if _TOO_LARGE_PATTERN.search(message):
         return TooLargeError(SERVICE, operation, *problem, status=status)
     if status < 500:
-        return RejectedError(SERVICE, operation, *problem, status=status)
+        error_type = (
+            MissingMountError
+            if status == 404 and _NO_ENGINE_PATTERN.search(message)
+            else RejectedError
+        )
+        return error_type(SERVICE, operation, *problem, status=status)
     return ambiguous_response_error(operation, problem, changes=changes, status=status)
 
 

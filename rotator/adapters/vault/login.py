@@ -108,7 +108,10 @@ class AppRoleLogin:
                 lambda adapter: auth_methods.AppRole(adapter).login(
                     role_id.reveal(), secret_id.reveal(), use_token=False, mount_point=self.mount
                 ),
-                advice="generate a new secret ID, and store it where vault.auth.secret_id points",
+                advice=(
+                    "generate a new secret ID, and store it where vault.auth.secret_id points; "
+                    "if the role was recreated, also update vault.auth.role_id"
+                ),
             )
         except UnauthorizedError as error:
             if error.status != 403:

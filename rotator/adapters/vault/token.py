@@ -8,6 +8,7 @@ import threading
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
+from http import HTTPStatus
 from itertools import count
 
 from hvac.api import auth_methods
@@ -95,6 +96,12 @@ class VaultTokenManager:
         self._lockout: tuple[object, float] | None = None  # rejected stamp, end of backoff
         self._reread_not_before = self._relogin_not_before = -math.inf
 
+    @property
+    def login_rejection(self) -> UnauthorizedError | None:
+        """The error with which the last login was rejected, or None."""
+        error = self._last_login_error
+        return error if isinstance(error, UnauthorizedError) else None
+
     def get_token(self) -> CachedToken:
         """Return a token for one request, after logging in or renewing if necessary.
 
@@ -161,6 +168,7 @@ class VaultTokenManager:
                     "revoke own token",
                     lambda adapter: auth_methods.Token(adapter).revoke_self(),
                     self._tokens_to_revoke.pop(),
+                    accepts=(HTTPStatus.NO_CONTENT,),
                 )
             except TransientError:
                 return
@@ -239,6 +247,7 @@ class VaultTokenManager:
             if INVALID_SECRET_ID_MESSAGE in error.detail:
                 self._lockout = stamp, now + LOCKOUT_BACKOFF_SECONDS
             raise
+        self._last_login_error = None
         if not isinstance(self._login, TokenLogin):
             self._tokens_to_revoke.append(grant.token)
         return self._cache_token(grant, stamp)

@@ -112,7 +112,7 @@ class VaultChecks:
         role = "standby" if health.standby else "active"
         detail = f"{address}: version {health.version}, {role}"
         if health.skipped_node:
-            detail += "; another node at this address is sealed or not initialized"
+            detail += "; another node at this address is sealed, not initialized or cut off from its cluster"
             hint = "rotator uses the working nodes; run `vault status` on each node to find the faulty node"
             return CheckResult(checks.VAULT, True, detail, hint, warning=True)
         return CheckResult(checks.VAULT, True, detail)

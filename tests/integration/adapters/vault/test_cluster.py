@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -208,3 +209,42 @@ def test_a_standby_that_does_not_know_our_new_token_yet_costs_no_second_login(
     login = AppRoleLogin(lambda: Secret(role_id), lambda: Secret(secret_id))
     assert VaultSecretStore(connect(proxy.url, login, clock=clock)).read("secret/a").version == 0
     assert sum(call.request.path.endswith("/login") for call in proxy.exchanges()) == 1
+
+
+@pytest.fixture
+def lagging(clock: ManualClock, connect: Connect) -> Iterator[tuple[Sandbox, Callable]]:
+    """A simulated standby, and a factory for stores that log in to it."""
+    with Sandbox(now=clock) as sandbox:
+        role_id, secret_id = sandbox.vault.add_approle(("root",))
+        login = AppRoleLogin(lambda: Secret(role_id), lambda: Secret(secret_id))
+        yield sandbox, lambda: VaultSecretStore(connect(sandbox.vault_url, login, clock=clock))
+
+
+def test_a_412_for_a_new_token_is_awaited_without_a_second_login(lagging, clock) -> None:
+    sandbox, open_store = lagging
+    sandbox.vault.login_lag = timedelta(seconds=2)
+    assert open_store().write("secret/a", FIELDS, cas=0).version == 1
+    assert 2 <= clock.slept < MAX_REPLICATION_LAG_SECONDS
+    assert sandbox.calls.count("vault", path="*/login") == 1
+
+
+def test_a_412_is_awaited_only_once_for_each_token(lagging, clock) -> None:
+    sandbox, open_store = lagging
+    sandbox.vault.login_lag = timedelta(minutes=1)
+    store = open_store()
+    for _ in range(2):
+        with pytest.raises(TransientError, match="required index state"):
+            store.read("secret/a")
+    assert clock.slept == pytest.approx(MAX_REPLICATION_LAG_SECONDS)
+
+
+def test_a_412_delays_an_emergency_only_by_its_wait_budget(lagging, clock) -> None:
+    sandbox, _ = lagging
+    sandbox.vault.login_lag = timedelta(minutes=1)
+    role_id, secret_id = sandbox.vault.add_approle(("root",))
+    login = AppRoleLogin(lambda: Secret(role_id), lambda: Secret(secret_id))
+    budget = WaitBudget(clock.monotonic, 1.0)
+    client = VaultClient(VaultSettings(sandbox.vault_url), login, clock, patience=budget)
+    with closing(client), pytest.raises(TransientError):
+        VaultSecretStore(client).read("secret/a")
+    assert clock.slept == pytest.approx(1.0)

@@ -49,6 +49,8 @@ def test_a_servers_state_is_read_without_a_token(
     [
         page(200),
         page(503),
+        page(530),
+        send_response(204, b""),
         hang_up(),
         errors(500),
         send_response(200, {}),

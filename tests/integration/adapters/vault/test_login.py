@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -67,6 +68,30 @@ def a_token(root: hvac.Client, policy: str, **rest: Any) -> str:
 
 
 # --- the real Vault ------------------------------------------------------------------------------
+
+
+def test_close_revokes_every_token_of_the_client_s_logins(real_vault, root, approle, connect):
+    stamps = [0]
+    client = connect(real_vault.address, replace(approle, stamp=lambda: stamps[0]))
+    for stamps[0] in range(3):  # a replaced secret ID causes a new login
+        client.stay_logged_in()
+    leases = "/v1/sys/leases/lookup/auth/approle-login/login"
+    assert len(root.adapter.list(leases)["data"]["keys"]) == 3
+    client.close()
+    with pytest.raises(hvac.exceptions.InvalidPath):  # Vault's response if there are no leases
+        root.adapter.list(leases)
+
+
+def test_a_revoked_token_is_blamed_on_the_rejected_login_also_while_logins_are_throttled(
+    real_vault, root, approle, connect
+):
+    store = VaultSecretStore(connect(real_vault.address, approle, clock=ManualClock()))
+    store.read("secret/login/a")
+    root.auth.approle.destroy_secret_id("r", approle.secret_id().reveal(), approle.mount)
+    root.sys.revoke_prefix(f"auth/{approle.mount}")
+    for _ in range(2):
+        with pytest.raises(UnauthorizedError, match="invalid role or secret ID"):
+            store.read("secret/login/a")
 
 
 def test_approle_logs_in_and_a_revoked_token_is_replaced_in_the_middle_of_a_write(
@@ -225,6 +250,8 @@ class Tokens:
             return send_response(
                 200, {"auth": self.auth(recorded.headers["x-vault-token"], self.renewed)}
             )
+        if recorded.path == "auth/token/revoke-self":
+            return send_response(204, b"")
         if recorded.path in self.denied:
             return errors(403, "1 error occurred:\n\t* permission denied\n\n")
         if recorded.path.startswith("secret/data/"):
@@ -266,6 +293,18 @@ def test_close_revokes_tokens_from_logins_but_never_a_supplied_token(
     VaultSecretStore(given).read("secret/a")
     given.close()
     assert tokens.count("revoke-self") == 2
+
+
+def test_a_login_that_has_succeeded_since_is_not_blamed(vault, tokens, connect) -> None:
+    store = VaultSecretStore(connect(vault.address, APPROLE, clock=ManualClock(may_sleep=True)))
+    vault.respond = lambda request: errors(400, "the role is being edited")
+    with pytest.raises(UnauthorizedError, match="being edited"):
+        store.read("secret/a")
+    vault.respond = lambda request: (
+        tokens.login() if request.path.endswith("/login") else errors(403, *INVALID_TOKEN_ERRORS)
+    )
+    with pytest.raises(UnauthorizedError, match="rejects the token"):
+        store.read("secret/a")
 
 
 def test_close_does_not_wait_for_an_unresponsive_vault(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
@@ -11,7 +12,8 @@ from rotator.adapters.clock import SystemClock
 from tests.integration.cli.leaked.harness import works
 from tests.support.network.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
 from tests.support.network.proxy import Forward, Proxy, Request, Response
-from tests.support.stand import Stand
+from tests.support.servers.vault_cluster import VaultCluster
+from tests.support.stand import Stand, eventually
 
 
 @pytest.fixture
@@ -117,3 +119,34 @@ def test_the_advice_after_a_failed_ledger_write_spares_the_published_replacement
     assert result.exit_code == 1
     assert f"echo {leaked} | rotator leaked" in message
     assert "has no replacement" not in message
+
+
+@pytest.mark.parametrize(
+    ("status", "cause"), [(474, "cannot reach the active node"), (530, "removed")]
+)
+def test_check_names_the_state_of_a_node_without_a_cluster(stand, status, cause) -> None:
+    stand.sandbox.vault.node_fault = status
+    result = stand.call("check")
+    assert result.exit_code == 1
+    assert cause in " ".join(result.output.split())
+
+
+def test_check_warns_of_a_cut_off_node_next_to_working_ones(stand: Stand, proxy: Proxy) -> None:
+    cut_off = Response(474, {}, b'{"initialized": true, "sealed": false, "standby": true}')
+    proxy.meddle = LoadBalancer([cut_off, None, None])
+    result = stand.call("check")
+    assert result.exit_code == 0, result.output
+    assert "cut off from its cluster" in " ".join(result.output.split())
+
+
+@pytest.mark.slow
+def test_check_recognizes_a_real_standby_without_an_active_node(stand, vault_binary, tmp_path):
+    with VaultCluster(vault_binary, tmp_path / "cluster", 2) as cluster:
+        active = cluster.leader()
+        (standby,) = (node for node in cluster.nodes if node is not active)
+        health = partial(standby.call, "GET", "sys/health?standbycode=200&haunhealthycode=200")
+        eventually(lambda: health().get("last_request_forwarding_heartbeat_ms"), "a heartbeat")
+        active.stop(kill=True)
+        eventually(lambda: health().get("ha_connection_healthy") is False, "a lost connection")
+        stand.write(vault=standby.address)
+        assert "cannot reach the active node" in " ".join(stand.call("check").output.split())

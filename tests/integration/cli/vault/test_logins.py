@@ -397,7 +397,6 @@ def test_a_role_that_vault_has_locked_is_named_and_the_runbook_unlocks_it(
     assert result.exit_code == 1
     assert "Vault may have locked the role" in result.output
 
-    (tmp_path / "role-id").write_text(role_id["data"]["role_id"])
     recipe = blocks("runbook.md", "Vault rejects rotator's login")[-1]
     recipe = recipe.replace("approle", role.mount)
     environment = {
@@ -438,3 +437,22 @@ def test_a_denied_lookup_of_the_secret_id_does_not_use_it_up(
     assert role.stand.call("run", "--once", NOTIFY_URL=receiver.url).exit_code == 0
     record = approle.read_secret_id("rotator", secret_id, mount_point=role.mount)
     assert record["data"]["secret_id_num_uses"] == 4
+
+
+def test_check_says_that_its_login_has_used_the_secret_id_up(role, real_vault, prefix) -> None:
+    role.admin.write_data(f"auth/{role.mount}/role/rotator", data={"secret_id_num_uses": 1})
+    role.configure(real_vault, prefix)
+    role.file.write_text(role.secret_id())
+    result = role.stand.call("check")
+    assert "its uses are exhausted" in " ".join(result.output.split())
+
+
+def test_the_advice_for_a_recreated_role_names_both_of_its_ids(role, real_vault, prefix) -> None:
+    role.configure(real_vault, prefix)
+    role.file.write_text(role.secret_id())
+    role.admin.auth.approle.delete_role("rotator", mount_point=role.mount)
+    role.admin.write_data(f"auth/{role.mount}/role/rotator", data={"token_policies": prefix})
+    assert "also update vault.auth.role_id" in " ".join(role.stand.call("check").output.split())
+    role.configure(real_vault, prefix)
+    role.file.write_text(role.secret_id())
+    assert role.stand.call("check").exit_code == 0
