@@ -18,6 +18,7 @@ class StoreKind:
         not_ready: why a daemon that has not opened the store is not ready.
         edit_advice: how to edit a secret without removing its key.
         peer_scan_note: what to add to the warning that other ledgers were not searched.
+        undelete_advice: how to restore the fields of a deleted `version` of the secret at `path`.
     """
 
     name: str
@@ -26,6 +27,7 @@ class StoreKind:
     not_ready: str
     edit_advice: str
     peer_scan_note: str = ""
+    undelete_advice: str = ""
 
     @property
     def table(self) -> str:
@@ -42,6 +44,12 @@ VAULT_STORE = StoreKind(
     peer_scan_note=(
         " (rotator checks this itself if it has the permissions at the end of "
         "`rotator vault-policy`)"
+    ),
+    # Not `vault kv rollback`, which would also restore the old key.
+    undelete_advice=(
+        "run `vault kv undelete -versions={version} {path}` and "
+        "`vault kv get -version={version} {path}`, and add each missing field with "
+        "`vault kv patch {path} NAME=VALUE`"
     ),
 )
 EMBEDDED_STORE = StoreKind(

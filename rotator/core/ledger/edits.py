@@ -531,7 +531,7 @@ class RecordSecretDrift:
         at: when the change was noticed.
         restart_grace_for: hashes of retiring keys that were served in intermediate versions.
         put_back: set if an old key was written back into the secret.
-        hold: the hold to set if that happened twice within one rotation period.
+        hold: the hold to set if that makes the field contested.
         nonce: the nonce in the served key's marker. It is removed from the abandoned nonces.
         empty_version: the secret's version if the field is empty; 0 if the secret has no versions.
         secret_recreated: whether the secret was deleted with all its versions, and has had no key
@@ -599,15 +599,27 @@ class RecordSecretDrift:
 
 @dataclass(frozen=True, slots=True)
 class RecordPathChange:
-    """Record a newly configured path or field. The key at the former one stays served there."""
+    """Record a newly configured path or field.
+
+    Attributes:
+        served: the served key if the new location has it. Otherwise it stays at the former one.
+        restart_grace_for: with `served`, the retiring keys that the new location may have served.
+    """
 
     audit_name: ClassVar[str] = "moved"
 
     secret: SecretRef
     at: datetime
+    served: ServedKey | None = None
+    restart_grace_for: frozenset[str] = frozenset()
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Return the ledger with the new path, and the served key left behind at the former one."""
+        """Return the ledger with the new path, and the served key kept or left behind."""
+        if self.served is not None:
+            seen = RecordSecretDrift(
+                self.served, None, Reason.MOVED, self.at, self.restart_grace_for
+            )
+            return replace(seen.apply(ledger), secret=self.secret)
         ledger = _retire_served_key(ledger, since=self.at, why=Reason.LEFT_BEHIND)
         return replace(ledger, secret=self.secret, foreign=None, vacant=None, put_back=None)
 

@@ -416,7 +416,7 @@ class Hold:
 
     Attributes:
         reason: `HELD` if an operator set the hold, or `CONTESTED` if rotator set it because old
-            keys were written back into the secret twice within one rotation period.
+            keys were written back into the secret repeatedly.
         why: the explanation that the operator or rotator gave.
         by: the operator who set the hold, or "rotator".
         at: when the hold began.
@@ -566,7 +566,7 @@ class Ledger:
             so if rotator created the target's first key and recorded the spending of every deleted
             key.
         put_back: the last time that an old key was written back into the secret outside rotator. A
-            second such write within one rotation period puts the target on hold.
+            second such write, of that key or within one rotation period, puts the target on hold.
         hold: set while rotation is paused. The keys keep working.
         paused: set while the target is deactivated, so that its keys must not work. This is not a
             hold.

@@ -136,16 +136,38 @@ def build_empty_ledger(snapshot: Snapshot) -> Ledger:
 def plan_path_change(snapshot: Snapshot) -> Plan | None:
     """Plan to record that the configuration names a different path or field than the ledger.
 
-    The served key is left behind at the old path, where it keeps working. Later plans adopt the key
-    at the new path, or create a first key there. Returns None if the path and field are the same,
-    or if the target is no longer configured.
+    If the new location has the served key, that key keeps its dates. Otherwise it is left behind at
+    the old path, where it keeps working, and later plans adopt the key at the new path or create a
+    first key there. The plan may first request the value. Returns None if the path and field are
+    the same, or if the target is no longer configured.
     """
     target = snapshot.target
-    if not target.is_configured or snapshot.ledger.secret == target.secret:
+    ledger = snapshot.ledger
+    if not target.is_configured or ledger.secret == target.secret:
         return None
-    return Plan(
-        Reason.MOVED, UpdateLedger(edits.RecordPathChange(target.secret, snapshot.latest_now))
-    )
+    served = ledger.served
+    secret = snapshot.secret
+    edit = edits.RecordPathChange(target.secret, snapshot.latest_now)
+    if served is None:
+        return Plan(Reason.MOVED, UpdateLedger(edit))
+    if snapshot.may_read_values and (needs := request_value_if_unread(snapshot)):
+        return Plan(Reason.MOVED, needs=needs)
+    # A moved mount keeps its versions, so even a command that reads no values recognizes the key.
+    is_same_version = secret.live and not snapshot.has_version_changed()
+    if is_same_version and ledger.secret.field == target.secret.field:
+        edit = replace(edit, served=served)
+    elif secret.value is not None and secret.value.sha256 == served.value_sha256:
+        served = replace(
+            served, secret_version=secret.version, secret_created_time=secret.created_time
+        )
+        # Earlier versions at the new location may have served any old key.
+        old_keys = frozenset(
+            entry.hash
+            for entry in ledger.retiring
+            if not _is_quarantine_extension_exhausted(snapshot, entry)
+        )
+        edit = replace(edit, served=served, restart_grace_for=old_keys)
+    return Plan(Reason.MOVED, UpdateLedger(edit))
 
 
 def plan_secret_drift(snapshot: Snapshot) -> Plan | None:  # noqa: C901
@@ -356,32 +378,31 @@ def _plan_record_foreign_value(snapshot: Snapshot) -> Plan | None:
 def _plan_record_put_back(snapshot: Snapshot, served: ServedKey) -> Plan:
     """Return a plan to record that another writer put an old key back into the field.
 
-    The second time within one rotation period, the field is marked as contested, which stops
-    scheduled rotations. Restoring the last served key after the field was empty or foreign does not
-    count, because that undoes no rotation.
+    The field is marked as contested, which stops scheduled rotations, if the last put-back had the
+    same key or was within one rotation period. Refilling an empty field does not count, and neither
+    does replacing a foreign value with the last served key, because those undo no rotation.
     """
     ledger = snapshot.ledger
     now = snapshot.now
     hold = None
-    previous_put_back = ledger.put_back
+    previous = ledger.put_back
     last_retired = ledger.find_last_retired_key()
-    restores_last_key = (
-        ledger.served is None and last_retired is not None and last_retired.hash == served.hash
-    )
-    if (
-        not restores_last_key
-        and previous_put_back is not None
-        and now - previous_put_back.at < get_rotation_period(snapshot.target.policy)
-    ):
-        explanation = "old keys were put back twice within one rotation period"
-        hold = Hold(Reason.CONTESTED, explanation, "rotator", now)
+    is_last_key = last_retired is not None and last_retired.hash == served.hash
+    is_refill = ledger.served is None and (ledger.foreign is None or is_last_key)
+    if not is_refill and previous is not None:
+        if now - previous.at < get_rotation_period(snapshot.target.policy):
+            explanation = "old keys were put back twice within one rotation period"
+            hold = Hold(Reason.CONTESTED, explanation, "rotator", now)
+        elif previous.hash == served.hash:
+            # A put-back restarts the period, so a writer that undoes each rotation is never within it.
+            hold = Hold(Reason.CONTESTED, "the same old key was put back twice", "rotator", now)
     edit = edits.RecordSecretDrift(
         served,
         None,
         Reason.PUT_ASIDE,
         snapshot.latest_now,
         _find_keys_needing_grace_restart(snapshot) - {served.hash},
-        None if restores_last_key else PutBackRecord(served.hash, now),
+        None if is_refill else PutBackRecord(served.hash, now),
         hold,
         lost_limit=detect_lost_limit(snapshot, served),
     )

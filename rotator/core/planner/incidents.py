@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
+
 from rotator.core.formatting import format_configured_limit, short_hash
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Ledger
+from rotator.core.ledger.model import Ledger, ServedKey
 from rotator.core.model.actions import Finding, Plan, RotateKey, SetKeyLimit, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
@@ -27,27 +29,18 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
     match plan.action:
         case SetKeyLimit():
             return check_restored_limit(snapshot, plan.action)
-        case UpdateLedger(edits.RecordSecretDrift(served=key)) if (
-            plan.reason is Reason.PUT_BACK and key is not None and key.has_removal_claim
+        case UpdateLedger(edits.RecordSecretDrift(served=ServedKey() as key)) if (
+            plan.reason is Reason.PUT_BACK
         ):
-            detail = (
-                f"The old key {short_hash(key.hash)}, which rotator had disabled or deleted, was written "
-                f"back into {snapshot.target.secret}. Correct the deployment that wrote it. "
-                f"{_RESTART_ADVICE}"
-            )
-            return Finding(Reason.PUT_BACK, detail, key.hash)
+            return _check_put_back(snapshot, key)
         case RotateKey() if served is not None and _has_failed_unexpectedly(snapshot, plan.reason):
             detail = (
                 f"{plan.reason.meaning} rotator has replaced that key, {short_hash(served.hash)}. "
                 f"{_RESTART_ADVICE}"
             )
             return Finding(plan.reason, detail, served.hash)
-        case RotateKey() if served is None and _was_key_removed(snapshot.observed_ledger.ledger):
-            detail = (
-                f"The key was removed from {snapshot.target.secret}, so rotator has created a new "
-                "key. Restart any application that started without a key."
-            )
-            return Finding(Reason.WITHDRAWN, detail)
+        case RotateKey() if served is None:
+            return _check_missing_key(snapshot)
         case UpdateLedger(EndExemptions(keys)) if snapshot.target.is_customer and any(
             map(snapshot.is_key_valid, keys)
         ):
@@ -58,6 +51,48 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
             )
             return Finding(plan.reason, detail)
     return None
+
+
+def _check_put_back(snapshot: Snapshot, key: ServedKey) -> Finding | None:
+    """Return the incident for an old key that was written back, unless it only refilled the field."""
+    target = snapshot.target
+    if key.has_removal_claim:
+        detail = (
+            f"The old key {short_hash(key.hash)}, which rotator had disabled or deleted, was written "
+            f"back into {target.secret}. Correct the deployment that wrote it. {_RESTART_ADVICE}"
+        )
+    elif snapshot.served is not None:
+        # If the key does not work, the next plan finds that out, and reports it with its own advice.
+        detail = (
+            f"The old key {short_hash(key.hash)} was written back into {target.secret}, which undid "
+            f"the rotation to {short_hash(snapshot.served.hash)}. If that was not intended, correct "
+            f"the deployment that wrote it, and then run `rotator rotate {target.name}`."
+        )
+    else:
+        return None
+    return Finding(Reason.PUT_BACK, detail, key.hash)
+
+
+def _check_missing_key(snapshot: Snapshot) -> Finding | None:
+    """Return the incident for a rotation into an empty field, unless it only creates a first key."""
+    secret = snapshot.target.secret
+    version = snapshot.secret.version
+    restart_advice = "Restart any application that started without a key."
+    advice = snapshot.settings.store_kind.undelete_advice
+    if version and not snapshot.secret.live and advice:
+        steps = advice.format(version=version, path=shlex.quote(secret.path))
+        detail = (
+            f"Version {version} of {secret.path} was deleted, so rotator has written a version with "
+            "only a new key. Any other fields are missing. Restore them before you restart an "
+            f"application: {steps}. {restart_advice}"
+        )
+    elif _was_key_removed(snapshot.observed_ledger.ledger):
+        detail = (
+            f"The key was removed from {secret}, so rotator has created a new key. {restart_advice}"
+        )
+    else:
+        return None
+    return Finding(Reason.WITHDRAWN, detail)
 
 
 def _has_failed_unexpectedly(snapshot: Snapshot, reason: Reason) -> bool:

@@ -51,10 +51,11 @@ from rotator.engine.observation.secret_fields import (
     extract_key,
     field_contains_key,
     find_unmanaged_refs,
+    read_key_location,
 )
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.propagation import record_propagation
-from rotator.errors import ServiceError, TransientError
+from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.events import KeyDelete, KeyDisable, KeyEnable
 from rotator.ports import SecretVersion
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
@@ -110,7 +111,7 @@ def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:
     record_propagation(attempt.context, intent, propagation_seconds, was_enabled=was_enabled)
     # An operator or a pipeline takes no claim, and may have written the key back into the secret
     # between the last read and the disable.
-    current = attempt.context.secrets.read(action.secret.path)
+    current = read_key_location(attempt.context, attempt.snapshot.target, action.secret)
     if _is_served_in_version(action.secret, entry, current) or _is_served_at_configured_path(
         attempt, action, entry, current
     ):
@@ -404,13 +405,17 @@ def _require_not_served(
     attempt.require_claim_time()
     context = attempt.context
     target = attempt.snapshot.target
+    release = edits.ReleaseClaim()
     read_at = context.clock.monotonic()
-    current = context.secrets.read(action.secret.path)
+    try:
+        current = read_key_location(context, target, action.secret)
+    except RejectedError as error:
+        # A denial lasts until the policy is changed, and a claim would block rotations meanwhile.
+        raise ActionFailedError(Reason.REFUSED, str(error), closing_edit=release) from error
     if context.clock.monotonic() - read_at > _freshness_window_seconds(attempt):
         # The read took so long that it is already stale, so repeat it once.
         read_at = context.clock.monotonic()
-        current = context.secrets.read(action.secret.path)
-    release = edits.ReleaseClaim()
+        current = read_key_location(context, target, action.secret)
     is_former_location = action.secret != target.secret
     if _is_served_in_version(action.secret, entry, current):
         closing_edit = edits.MarkLeftBehind(entry.hash) if is_former_location else release

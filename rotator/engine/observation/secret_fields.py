@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
+
 from rotator.core.keys.model import intern_value
 from rotator.core.ledger.model import RetiringKey, TrackedKey
 from rotator.core.model.snapshot import ObservedSecret, ObservedValue, UnmanagedRef
 from rotator.core.target import DeadlineAction, RotationPolicy, SecretRef, Target
 from rotator.engine.context import Context
-from rotator.errors import ServiceError
+from rotator.engine.observation.ledgers import read_ledger
+from rotator.errors import MissingMountError, RejectedError, ServiceError
 from rotator.ports import SecretVersion
 from rotator.secret import Secret, SecretFields
 
@@ -62,9 +65,46 @@ def find_unmanaged_refs(
                 else:
                     index.record_served_key(name, key.hash, observed_at=None)
         except ServiceError as error:
-            if name is None:
+            if name is None and not _has_moved_away(context, secret, key, error):
                 refs.append(UnmanagedRef(secret, error.detail))
     return tuple(refs)
+
+
+def _has_moved_away(
+    context: Context, secret: SecretRef, key: TrackedKey, error: ServiceError
+) -> bool:
+    """Return whether an unreadable field is only a former location, whose mount no longer exists.
+
+    If a ledger still names the field, its target may now serve the key at the mount's new path.
+    """
+    if not isinstance(error, MissingMountError):
+        return False
+    name = context.fleet.index.unmanaged_references(key.hash).get(secret)
+    ledger = read_ledger(context.ledgers, name) if name is not None else None
+    return ledger is None or ledger.secret != secret
+
+
+def read_key_location(context: Context, target: Target, secret: SecretRef) -> SecretVersion:
+    """Read the secret in which one of a target's keys was served, which may be a former location.
+
+    At a former location, a mount that no longer exists counts as a missing secret.
+
+    Raises:
+        ServiceError: the read failed.
+    """
+    try:
+        return context.secrets.read(secret.path)
+    except RejectedError as error:
+        if secret.path == target.secret.path:
+            raise
+        if isinstance(error, MissingMountError):
+            return SecretVersion(0, None, context.clock.now(), fields=None)
+        if error.status != HTTPStatus.FORBIDDEN:
+            raise
+        advice = "keep this former path in rotator's Vault policy until its last old key is deleted"
+        raise RejectedError(
+            error.service, error.operation, error.detail, advice, status=error.status
+        ) from None
 
 
 def _may_use_previous_version(

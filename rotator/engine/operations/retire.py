@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from rotator.core.formatting import short_hash
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import RetiringKey
+from rotator.core.ledger.model import RemovalMode, RetiringKey
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
 from rotator.engine.operations.loop import run_until
@@ -18,7 +18,7 @@ from rotator.engine.reconcile import ReconcileReport
 def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
     """Disable old keys now, even if they are in use, and return once they are disabled.
 
-    The result is `UNCHANGED` if all selected keys are already disabled.
+    The result is `UNCHANGED` if all selected keys are already disabled, and will be deleted.
 
     If a disable is blocked or times out, the outcome names the keys that still work, and the
     request stays in the ledger. Nothing is audited for `UNCHANGED`.
@@ -38,7 +38,13 @@ def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
     if prefix is not None:
         key_hash = resolve_key_prefix(target, ledger, prefix, served=False)
         selected = tuple(entry for entry in selected if entry.hash == key_hash)
-    keys = tuple(sorted({entry.hash for entry in selected if _check_enabled(operation, entry)}))
+    # A key that was left behind needs the request even if it is disabled, or it is never deleted.
+    pending = {
+        entry.hash
+        for entry in selected
+        if _check_enabled(operation, entry) or entry.removal is RemovalMode.NEVER
+    }
+    keys = tuple(sorted(pending))
     if not keys:
         return Outcome(target.name, ResultCode.UNCHANGED)
     operation.audit("retire", " ".join(keys), keys[0] if len(keys) == 1 else None)

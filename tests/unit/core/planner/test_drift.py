@@ -24,6 +24,7 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.model.snapshot import ObservedLedger, ObservedSecret, Snapshot
+from rotator.core.planner.incidents import find_incident
 from rotator.core.planner.rotation import compute_rotation_due
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import RetirementStage, compute_stage
@@ -406,10 +407,28 @@ def test_a_known_key_put_back_a_second_time_within_one_period_is_served_but_cont
     ]
 
 
-def test_a_known_key_put_back_a_second_time_a_period_later_is_not_contested() -> None:
+def test_another_key_put_back_a_period_later_is_not_contested() -> None:
     stored_ledger = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - 30 * DAY))
     observed = snapshot(stored_ledger, secret=observed_secret(4, B))
     assert after(observed, plan(observed)).hold is None
+
+
+def test_the_same_key_put_back_again_is_contested_however_much_later() -> None:
+    stored_ledger = ledger(retiring=(retiring(B),), put_back=PutBackRecord(B, NOW - 900 * DAY))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B))
+    detail = "the same old key was put back twice"
+    assert after(observed, plan(observed)).hold == Hold(Reason.CONTESTED, detail, "rotator", NOW)
+
+
+@pytest.mark.parametrize("key", [B, C], ids=["the last key", "an earlier key"])
+def test_refilling_an_empty_field_is_neither_a_contest_nor_an_incident(key: str) -> None:
+    old_keys = (retiring(C, since=NOW - 2 * DAY), retiring(B, since=NOW - DAY))
+    put_back = PutBackRecord(key, NOW - DAY)
+    stored_ledger = ledger(served=None, vacant=3, retiring=old_keys, put_back=put_back)
+    observed = snapshot(stored_ledger, secret=observed_secret(4, key))
+    refilled = after(observed, plan(observed))
+    assert (refilled.served.hash, refilled.hold, refilled.put_back) == (key, None, put_back)
+    assert find_incident(observed, plan(observed)) is None
 
 
 def test_a_contested_target_keeps_an_operators_hold() -> None:
@@ -837,6 +856,30 @@ def test_while_the_served_key_is_in_doubt_an_operator_may_still_retire_an_old_on
         Reason.DISABLED, target=target(), observed_ledger=observed_ledger, lookups=lookups
     )
     assert isinstance(plan(observed).action, DisableOldKey)
+
+
+def test_a_moved_mount_changes_only_the_ledger_s_path() -> None:
+    stored_ledger = ledger(secret=OTHER_PATH, retiring=(retiring(B, secret=OTHER_PATH),))
+    version = stored_ledger.served.secret_version
+    observed = snapshot(stored_ledger, secret=observed_secret(version, A))
+    assert after(observed, plan(observed)) == replace(stored_ledger, secret=PATH)
+    unread = snapshot(stored_ledger)
+    assert plan(unread).needs == (NeedSecretValue(),)
+    read_only = replace(unread, may_read_values=False)
+    assert after(read_only, plan(read_only)) == replace(stored_ledger, secret=PATH)
+
+
+def test_a_key_that_was_copied_to_the_new_path_keeps_its_dates_and_old_keys_get_a_new_grace() -> (
+    None
+):
+    stored_ledger = ledger(secret=OTHER_PATH, retiring=(retiring(B, secret=OTHER_PATH),))
+    secret = observed_secret(1, A)
+    observed = snapshot(stored_ledger, secret=secret)
+    moved = after(observed, plan(observed))
+    seen = {"secret_version": 1, "secret_created_time": secret.created_time}
+    assert (moved.secret, moved.served) == (PATH, replace(stored_ledger.served, **seen))
+    assert [(entry.hash, entry.since) for entry in moved.retiring] == [(B, NOW)]
+    assert find_incident(observed, plan(observed)) is None
 
 
 def test_a_path_changed_and_changed_back_takes_the_left_behind_key_again() -> None:

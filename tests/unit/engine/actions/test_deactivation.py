@@ -156,6 +156,19 @@ def test_an_ended_targets_key_gets_a_whole_quarantine_after_an_unrecorded_disabl
     assert not harness.account.keys
 
 
+def test_an_ended_target_resumes_with_its_key_in_the_quarantine_after_an_unrecorded_disable() -> (
+    None
+):
+    harness = end_while_disables_fail()
+    (key,) = working_keys(harness)
+    harness.account.keys[key] = replace(harness.account.keys[key], disabled=True)
+    harness.run_for(POLICY.quarantine - timedelta(minutes=1))
+    set_access(harness, AccessState.ACTIVE)
+    harness.run(full=True)
+    assert harness.served_hash() == key
+    assert working_keys(harness) == {key}
+
+
 def test_a_failed_disable_does_not_make_a_later_resume_undo_a_manual_disable() -> None:
     harness = end_while_disables_fail()
     (key,) = working_keys(harness)

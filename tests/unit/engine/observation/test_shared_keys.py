@@ -13,7 +13,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.target import AccessState, DeadlineAction
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import ReconcileReport
-from rotator.errors import RejectedError
+from rotator.errors import MissingMountError, RejectedError, TransientError
 from rotator.ports import SecretVersion
 from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation
 from tests.support.engine.invariants import FIELD
@@ -240,3 +240,38 @@ def test_an_old_key_stays_while_an_application_uses_it_whose_ledger_is_damaged()
     assert harness.account.accepts(key), "its application has not read the new one yet"
     harness.run_for(LONG)
     assert key not in harness.account.keys
+
+
+def remove_mount(harness: EngineHarness, path: str, error: type = MissingMountError) -> None:
+    """Make each read of a path fail, by default as after a move of its mount."""
+    versions = harness.vault.versions
+
+    def read(asked: str):
+        if asked == path:
+            raise error("vault", f"read {path}", "Vault has nothing at secret/", status=404)
+        return versions(asked)
+
+    harness.vault.versions = read
+
+
+@pytest.mark.parametrize("error", [MissingMountError, RejectedError, TransientError])
+def test_only_a_missing_mount_releases_a_key_from_a_peer_s_former_location(error) -> None:
+    harness, key = harness_with_shared_key()
+    rotate(harness)
+    rotate(harness, "search")
+    harness.vault.paths["kv/search"] = harness.vault.paths.pop(SEARCH)
+    remove_mount(harness, SEARCH, error)
+    app, search = harness.targets
+    harness.targets = (app, replace(search, secret=replace(search.secret, path="kv/search")))
+    harness.run_for(LONG)
+    assert harness.account.accepts(key) is (error is not MissingMountError)
+
+
+def test_a_key_stays_enabled_if_the_mount_of_another_configuration_s_target_has_moved() -> None:
+    harness, key = harness_with_shared_key()
+    rotate(harness)
+    configure(harness, "app")
+    remove_mount(harness, SEARCH)
+    harness.run_for(LONG)
+    assert harness.account.accepts(key)
+    assert SEARCH in finding_messages(harness.run())

@@ -10,12 +10,14 @@ import pytest
 
 from rotator.cli.common.outcome_output import format_replacement
 from rotator.core.keys.model import NewKeySpec
+from rotator.core.ledger.edits import RecordKeyDisabled
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.hold import place_hold, release_hold
+from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.operation import Operation, UnknownKeyError, resolve_key_prefix
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.operations.retire import retire_keys
@@ -387,6 +389,19 @@ def test_a_leaked_key_still_served_at_an_old_path_is_reported_as_still_working()
     harness.vault.delete(PATH)
     assert retire_keys(make_operation(harness), leaked[:12]).verdict is ResultCode.DONE
     assert not harness.account.accepts(leaked)
+
+
+def test_retire_finishes_a_key_that_was_left_behind_after_it_was_disabled() -> None:
+    harness = harness_with_moved_target()
+    old = harness.served_hash() or ""
+    harness.exempt_keys.add(old)
+    harness.account.keys[old] = replace(harness.account.keys[old], disabled=True)
+    edit_ledger(harness.context, harness.targets[0], RecordKeyDisabled(old, harness.clock.now()))
+    harness.vault.delete(PATH)
+    assert retire_keys(make_operation(harness), old[:12]).verdict is ResultCode.DONE
+    harness.clock.advance(harness.targets[0].policy.quarantine + HOUR)
+    harness.run(full=True)
+    assert old not in harness.account.keys
 
 
 def test_a_key_left_behind_in_a_deleted_secret_does_not_block_an_emergency() -> None:
