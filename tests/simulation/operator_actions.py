@@ -7,10 +7,11 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rotator.core.keys.model import NewKeySpec, SpendCounters
-from rotator.core.ledger.model import Ledger
+from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.target import AccessState, Target
 from rotator.engine.operations.hold import place_hold, release_hold
@@ -20,7 +21,13 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.ports import MintedKey
 from tests.simulation import deliveries
-from tests.simulation.scenario import DELIVERY_ACTIONS, RULE_ACTIONS, Injection, random_policy
+from tests.simulation.scenario import (
+    DELIVERY_ACTIONS,
+    RULE_ACTIONS,
+    VAULT_ACTIONS,
+    Injection,
+    random_policy,
+)
 from tests.support.engine.invariants import FIELD
 from tests.support.fakes.vault import FakeLedgers
 
@@ -60,6 +67,8 @@ def perform(sim: Simulation, injection: Injection) -> bool:
             return deliveries.perform(sim, injection, target, rng)
         case name if name in RULE_ACTIONS:
             return sim.unmanaged.perform(name, target, rng)
+        case name if name in VAULT_ACTIONS:
+            sim.vault_changes.perform(injection, target)
         case "kill":
             _kill(sim.replicas[injection.replica], injection.seconds)
         case "suspend":
@@ -503,6 +512,10 @@ def resolve_findings(sim: Simulation) -> None:
             _command(sim, target, "release")
         if ledger.unexplained:  # an older ledger was restored
             sim.adopt_all()
+        for entry in ledger.retiring:
+            if entry.removal is RemovalMode.NEVER:  # the key was replaced while the mount moved
+                sim.checker.retire_requests[target.name] += 1
+                sim.command(target, partial(retire_keys, prefix=entry.hash))
         if target.access is not AccessState.ACTIVE:
             if ledger.foreign is not None:
                 with sim.checker.operator_action():

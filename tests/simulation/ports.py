@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -18,6 +19,7 @@ from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT
 from rotator.errors import (
     AuditUnavailableError,
     CheckAndSetConflictError,
+    MissingMountError,
     RejectedError,
     RotatorError,
     TransientError,
@@ -384,6 +386,8 @@ class VaultView:
     def versions(self, path: str) -> list[StoredVersion]:
         """Return the versions that the current read shows."""
         sim = self._sim
+        is_read = self.reading == path
+        path = sim.vault_changes.resolve(path)
         versions, as_of = self._vault.versions(path), sim.scheduler.now()
         if sim.degradations or self._faults.extra_fault is not None:
             lagging = [
@@ -396,7 +400,7 @@ class VaultView:
             if lagging or self._faults.extra_fault == "stale":
                 as_of -= STALE_BY
                 versions = [version for version in versions if version.created_time <= as_of]
-        if self.reading == path:
+        if is_read:
             sim.checker.secret_read_at[self._process.holder, path] = as_of
         return versions
 
@@ -406,13 +410,15 @@ class VaultView:
 
     def put(self, path: str, data: dict[str, Any], cas: int | None = None) -> WrittenVersion:
         """Write a version."""
-        return self._vault.put(path, data, cas)
+        return self._vault.put(self._sim.vault_changes.resolve(path), data, cas)
 
     def read_back(
         self, path: str, data: dict[str, Any], version: int
     ) -> tuple[WrittenVersion] | None:
         """Read back a write whose response was lost."""
-        return self._vault.read_back(path, data, version)
+        with suppress(MissingMountError):
+            return self._vault.read_back(self._sim.vault_changes.resolve(path), data, version)
+        return None
 
 
 class SimulatedLedgers(FakeLedgers):

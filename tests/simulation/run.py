@@ -53,6 +53,7 @@ from tests.simulation.ports import (
 )
 from tests.simulation.scenario import Injection, Scenario
 from tests.simulation.scheduler import Scheduler
+from tests.simulation.vault_changes import VaultChanges
 from tests.support.clock import SkewedClock
 from tests.support.engine.delivery_invariants import DeliveryChecker, format_file
 from tests.support.engine.invariants import FIELD, BrokenInvariantError
@@ -138,7 +139,7 @@ class Process:
         """Load the current configuration."""
         self.loaded_targets = self.sim.targets
         self.targets = tuple(
-            target
+            self.sim.vault_changes.as_configured(target)
             for target in self.loaded_targets
             if self.file is None or target.name in self.file
         )
@@ -363,6 +364,7 @@ class Simulation:
         self.scheduler.late.after_each = self.checker.check
         self.applications = FakeApplications(scenario.hooks)
         self.delivery = DeliveryChecker(self.checker, self.applications)
+        self.vault_changes = VaultChanges(self)
         self.counts: Counter[str] = Counter()
         self.calls = 0
         self.hits: Counter[tuple[str, str]] = Counter()
@@ -597,6 +599,7 @@ class Simulation:
         """
         self._commands += 1
         process = Process(self, f"operator{self._commands}", file=file)
+        target = self.vault_changes.as_configured(target)
 
         def run() -> None:
             command = Operation.start(
@@ -652,6 +655,7 @@ class Simulation:
         """Stop injecting faults, restore removed targets and undo the clock changes."""
         self.log("world", "fault injection ends")
         self._pending.clear()
+        self.vault_changes.stop_writer()
         self.degradations.clear()
         self.account.rejected_keys.clear()
         self.applications.unreadable.clear()

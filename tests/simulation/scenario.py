@@ -382,9 +382,16 @@ RULE_ACTIONS = (
 )
 """The actions that `tests.simulation.key_rule` implements."""
 
+VAULT_ACTIONS = ("undo_rotations", "move_mount")
+"""The actions that `tests.simulation.vault_changes` implements."""
+
 ALL_STEPS = STEPS | DELIVERY_STEPS
 ALL_CELLS = CELLS + DELIVERY_CELLS
-ALL_CONDITIONS = CONDITIONS + DELIVERY_CONDITIONS + tuple(("hand", name) for name in RULE_ACTIONS)
+ALL_CONDITIONS = (
+    CONDITIONS
+    + DELIVERY_CONDITIONS
+    + tuple(("hand", name) for name in RULE_ACTIONS + VAULT_ACTIONS)
+)
 
 DURATIONS = (3, 5, 30, 120, 200, 240, 290, 310, 600, 1800, 3600, 18000)
 _PERMANENT = (0, 0, 0, 0)
@@ -519,7 +526,32 @@ def generate_scenario(seed: int) -> Scenario:
         tuple(injections),
     )
     scenario = _add_delivery(scenario) if has_delivery(seed) else scenario
-    return _add_rule(scenario) if has_rule(seed) else scenario
+    scenario = _add_rule(scenario) if has_rule(seed) else scenario
+    return _add_vault_change(scenario)
+
+
+_VAULT_ACTIONS_BY_SEED = {
+    5: ("undo_rotations",),
+    9: ("undo_rotations",),
+    7: ("move_mount",),
+    13: ("move_mount",),
+    14: VAULT_ACTIONS,
+}
+"""By seed modulo 17, what another team does in Vault."""
+
+
+def _add_vault_change(scenario: Scenario) -> Scenario:
+    """Return the scenario with the seed's writer that undoes rotations, or its moved mount."""
+    rng = random.Random(f"{scenario.seed}/vault")
+    count = len(scenario.targets)
+    injections = []
+    for name in _VAULT_ACTIONS_BY_SEED.get(scenario.seed % 17, ()):
+        # The writer needs time for two rotations. A move matters most while there is an old key.
+        step = rng.choice(("vault.write_ledger (promote)", "vault.write_ledger (disabled)"))
+        step, number = (step, rng.randint(1, 3 * count)) if name == "move_mount" else ("", 1)
+        seconds = rng.choice(DURATIONS[:-2])
+        injections.append(Injection("hand", name, step, number, seconds, rng.randrange(count)))
+    return replace(scenario, injections=(*scenario.injections, *injections))
 
 
 def has_rule(seed: int) -> bool:

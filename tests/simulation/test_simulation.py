@@ -13,8 +13,10 @@ from dataclasses import replace
 
 import pytest
 
+from rotator.core.planner import drift
 from rotator.core.planner import plan as planning
 from rotator.core.target import KeySettings
+from rotator.engine.observation import secret_fields
 from rotator.events import KeyCreate, Result
 from tests.simulation.campaign import FULL_COVERAGE_SEEDS, Totals, run, run_scenario
 from tests.simulation.logs import LOGGED_ONE_IN
@@ -34,6 +36,8 @@ from tests.support.tiers import FULL, sample
 pytestmark = pytest.mark.slow
 
 SEEDS = 1000 if FULL else 20
+
+PLAIN_SEED = 1
 
 MAX_EMPTY_CELLS = 25
 """How many of the roughly 700 combinations of step and fault 1,000 runs may miss by chance."""
@@ -229,3 +233,23 @@ def test_without_faults_the_rule_limits_disables_and_enables_keys() -> None:
     sim, broken = run_scenario(replace(generate_scenario(RULE_SEEDS[0]), injections=()))
     assert broken is None
     assert sim.unmanaged.checker.changes.keys() == {"limit", "disable", "enable"}
+
+
+def run_vault_change(name: str, step: str, number: int):
+    """Run a scenario of one target whose only injection is a change in Vault."""
+    injection = Injection("hand", name, step, number, 30)
+    return run_scenario(replace(generate_scenario(PLAIN_SEED), injections=(injection,)))
+
+
+def test_a_writer_that_undoes_each_rotation_must_end_in_a_contested_target(monkeypatch) -> None:
+    sim, broken = run_vault_change("undo_rotations", "", 1)
+    assert (broken, sim.vault_changes.repeated_put_backs) == (None, 1)
+    monkeypatch.setattr(drift, "Hold", lambda *_: None)
+    assert "is not contested" in str(run_vault_change("undo_rotations", "", 1)[1])
+
+
+def test_old_keys_must_finish_after_a_move(monkeypatch) -> None:
+    move = ("move_mount", "vault.write_ledger (promote)", 2)
+    assert run_vault_change(*move)[1] is None
+    monkeypatch.setattr(secret_fields, "MissingMountError", ZeroDivisionError)
+    assert "does not converge" in str(run_vault_change(*move)[1])
