@@ -40,12 +40,14 @@ class SignalQueue:
 
     Attributes:
         has_stop_signal: whether a stop signal has arrived, even if `wait` has not returned it yet.
+        has_rotate_signal: whether a rotate signal has arrived since the caller cleared this flag.
     """
 
     def __init__(self) -> None:
         # `SimpleQueue.put` is reentrant, so a signal handler can call it without a deadlock.
         self._received: queue.SimpleQueue[int] = queue.SimpleQueue()
         self.has_stop_signal = False
+        self.has_rotate_signal = False
 
     def __enter__(self) -> Self:
         caught = (*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL)
@@ -65,6 +67,7 @@ class SignalQueue:
 
     def _handle_signal(self, signal_number: int, _: object) -> None:
         self.has_stop_signal |= signal_number in STOP_SIGNALS
+        self.has_rotate_signal |= signal_number == ROTATE_SIGNAL
         self._received.put(signal_number)
 
     def wait(self, seconds: float) -> frozenset[int]:
@@ -92,18 +95,18 @@ def supervise(daemon: Daemon, signals: SignalQueue) -> None:
     _run_until_stop_signal(daemon, signals, systemd)
     grace_seconds = daemon.state.config.daemon.shutdown_grace.total_seconds()
     # The deadline has a thread of its own, because the shutdown itself may block.
-    abort_timer = threading.Timer(
-        grace_seconds, _abort_process, (f"shutdown timed out after {grace_seconds:.0f} s",)
-    )
+    reason = f"shutdown timed out after {grace_seconds:.0f} s"
+    abort_timer = threading.Timer(grace_seconds, _abort_process, (daemon, signals, reason))
     abort_timer.daemon = True
     abort_timer.start()
     systemd.notify_stopping()
     daemon.stop()
     while daemon.is_changing():
         if signals.wait(_SHUTDOWN_POLL_SECONDS) & frozenset(STOP_SIGNALS):
-            _abort_process("received a second stop signal")
+            _abort_process(daemon, signals, "received a second stop signal")
     daemon.close()
     abort_timer.cancel()
+    daemon.warn_about_dropped_rotations(has_unread_signal=signals.has_rotate_signal)
 
 
 def _run_until_stop_signal(daemon: Daemon, signals: SignalQueue, systemd: SystemdNotifier) -> None:
@@ -129,6 +132,7 @@ def _run_until_stop_signal(daemon: Daemon, signals: SignalQueue, systemd: System
                 continue  # the next `wait` returns the signal, and the daemon is not ready again
             is_ready_sent = False
         if ROTATE_SIGNAL in received:
+            signals.has_rotate_signal = False
             daemon.rotate_all()
         daemon.keep_pace()
         is_ready_sent = is_ready_sent or systemd.notify_ready()
@@ -136,22 +140,25 @@ def _run_until_stop_signal(daemon: Daemon, signals: SignalQueue, systemd: System
         unhealthy_reason = daemon.state.unhealthy_reason()
         unhealthy_polls = unhealthy_polls + 1 if unhealthy_reason else 0
         if unhealthy_reason is not None and unhealthy_polls > _MAX_UNHEALTHY_POLLS:
-            _abort_process(unhealthy_reason)
+            _abort_process(daemon, signals, unhealthy_reason)
         # Ping only after a new heartbeat, so that systemd also notices a stuck timer thread.
         if unhealthy_reason is None and daemon.state.heartbeat_at != pinged_heartbeat_at:
             pinged_heartbeat_at = daemon.state.heartbeat_at
             systemd.ping_watchdog()
 
 
-def _abort_process(reason: str) -> None:
+def _abort_process(daemon: Daemon, signals: SignalQueue, reason: str) -> None:
     """Log the reason and exit with code 1, without waiting for other threads.
 
     This is as safe as a crash: the next process recovers the changes that were in progress.
     """
+
+    def log() -> None:
+        _log.critical("%s: aborting the process", reason)
+        daemon.warn_about_dropped_rotations(has_unread_signal=signals.has_rotate_signal)
+
     # Log from another thread, so that a blocked log stream cannot prevent the exit.
-    log_thread = threading.Thread(
-        target=_log.critical, args=("%s: aborting the process", reason), daemon=True
-    )
+    log_thread = threading.Thread(target=log, daemon=True)
     log_thread.start()
     log_thread.join(_FINAL_LOG_WAIT_SECONDS)
     os._exit(1)

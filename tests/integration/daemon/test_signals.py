@@ -7,6 +7,7 @@ import json
 import signal
 import sys
 import termios
+from dataclasses import replace
 from datetime import timedelta
 from typing import IO
 
@@ -174,6 +175,50 @@ def test_sigterm_in_the_middle_of_a_rotation_finishes_it(stand: Stand) -> None:
     intents = [e["op"] for e in stand.events() if e["phase"] == "intent"]
     assert set(intents) <= set(outcomes)
     assert stand.events()[-1]["event"] == "process.stop"
+
+
+DROPPED = "before the rotations that SIGUSR1 requested are finished"
+
+
+def test_a_stop_names_ten_of_the_requested_rotations_that_it_drops(stand: Stand) -> None:
+    names = [f"app{number:02}" for number in range(12)]
+    stand.write(names, more='[log]\nformat = "json"\n')
+    stand.sandbox.vault.sealed = True
+    process = stand.start("run")
+    logged(process, "failed to reach Vault, will retry")
+    process.send_signal(signal.SIGUSR1)
+    for _ in range(2):  # the second reload is handled after the request
+        process.send_signal(signal.SIGHUP)
+        logged(process, "nothing has changed in")
+    process.terminate()
+    code, err = ended(process)
+    (warning,) = [json.loads(line) for line in err.splitlines() if DROPPED in line]
+    assert (code, warning["level"]) == (0, "warning")
+    assert (warning["targets"], warning["names"]) == (12, names[:10])
+
+
+def test_a_request_that_arrives_with_the_stop_signal_is_reported(stand: Stand) -> None:
+    _, err = ended(start_and_signal_early(stand, ["run"], signal.SIGUSR1, signal.SIGTERM))
+    assert err.count(DROPPED) == 1
+
+
+@pytest.mark.parametrize("ending", ["finished", "failed", "aborted"])
+def test_a_stop_reports_a_requested_rotation_unless_it_finishes(stand: Stand, ending: str) -> None:
+    process = started(stand)
+    first = eventually(stand.served, "the first key")
+    rejection = replace(MINTING, kind=FaultKind.ERROR, status=403, seconds=0, count=None)
+    fault = stand.sandbox.faults.add(rejection if ending == "failed" else MINTING)
+    process.send_signal(signal.SIGUSR1)
+    eventually(lambda: stand.sandbox.faults.hits(fault), "a create is under way")
+    process.terminate()
+    logged(process, "finishing the current step")
+    if ending == "aborted":
+        process.terminate()
+    elif ending == "finished":
+        stand.sandbox.faults.clear()
+    _, err = ended(process)
+    is_finished = ending == "finished"
+    assert (stand.served() != first, err.count(DROPPED)) == (is_finished, 0 if is_finished else 1)
 
 
 def test_a_shutdown_that_times_out_exits_with_an_error(stand: Stand) -> None:
