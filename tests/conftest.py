@@ -141,6 +141,7 @@ def _private_default_config(
     folder = tmp_path_factory.getbasetemp() / f"xdg-{uuid.uuid4().hex}"
     monkeypatch.setenv("XDG_CONFIG_HOME", str(folder))
     monkeypatch.setenv("XDG_STATE_HOME", f"{folder}-state")
+    monkeypatch.delenv("SUDO_USER", raising=False)  # it would be part of the operator's name
 
 
 @pytest.fixture(autouse=True)
@@ -290,5 +291,4 @@ def receiver() -> Iterator[Receiver]:
     """A running notification destination."""
     instance = Receiver()
     yield instance
-    instance.server.shutdown()
-    instance.server.server_close()
+    instance.close()

@@ -11,7 +11,7 @@ from typing import Any
 class Receiver:
     """A notification destination that records messages, or rejects them."""
 
-    def __init__(self) -> None:
+    def __init__(self, address: str = "127.0.0.1") -> None:
         self.messages: list[dict[str, Any]] = []
         self.status = 200
         self.max_body_bytes = 10_000
@@ -29,6 +29,10 @@ class Receiver:
             def log_message(self, *_: object) -> None:
                 pass
 
-        self.server = HTTPServer(("127.0.0.1", 0), Handler)
-        self.url = f"json://127.0.0.1:{self.server.server_port}/secret-token"
+        self.server = HTTPServer((address, 0), Handler)
+        self.url = f"json://{address}:{self.server.server_port}/secret-token"
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
+
+    def close(self) -> None:
+        self.server.shutdown()
+        self.server.server_close()

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
+from itertools import pairwise
 
 from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import Ledger, RetiringKey
@@ -121,6 +122,18 @@ def build_ledger_history(target: str, versions: Iterable[Ledger]) -> list[Histor
         if previous is None or entry.key is not None or previous.key is None:
             entries[entry.what, entry.at] = replace(entry, target=target)
     return sorted(entries.values(), key=lambda entry: entry.at)
+
+
+def list_hold_ends(target: str, versions: Iterable[tuple[datetime, Ledger]]) -> list[HistoryEntry]:
+    """Return the end of each hold, from a ledger's versions with their write times (oldest first).
+
+    A ledger does not record who has ended a hold.
+    """
+    return [
+        HistoryEntry(at=at, what=HistoryEntryKind.COMMAND, sentence="its hold ended", target=target)
+        for (_, before), (at, after) in pairwise(versions)
+        if before.hold is not None and after.hold is None
+    ]
 
 
 def _extract_history_entries(ledger: Ledger) -> Iterator[HistoryEntry]:

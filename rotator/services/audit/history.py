@@ -11,7 +11,7 @@ from pathlib import Path
 
 from rotator.config import Config
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
-from rotator.core.ledger.history import HistoryEntry, build_ledger_history
+from rotator.core.ledger.history import HistoryEntry, build_ledger_history, list_hold_ends
 from rotator.core.ledger.model import Ledger
 from rotator.engine.context import iter_ledger_versions
 from rotator.errors import ServiceError
@@ -28,6 +28,9 @@ from rotator.services.common.selection import (
 )
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
+
+_Versions = list[tuple[datetime, Ledger]]
+"""The versions of a ledger, oldest first, each with the time at which it was written."""
 
 _MAX_LEDGERS = 200
 """With more targets than this, no ledger is read, to limit the load on Vault."""
@@ -146,7 +149,7 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
         runtime, () if too_many else targets, all_versions=not is_complete
     )
     older_entries = [] if covers_period else _build_older_entries(ledgers, since, trail_start)
-    latest = {name: versions[-1] for name, versions in ledgers.items() if versions}
+    latest = {name: versions[-1][1] for name, versions in ledgers.items() if versions}
     entries = [*older_entries, *history.merge_related_entries(audit_entries, latest)]
 
     gap = None
@@ -175,13 +178,16 @@ def _select_targets(
 
 
 def _build_older_entries(
-    ledgers: Mapping[str, list[Ledger]], since: datetime, trail_start: datetime | None
+    ledgers: Mapping[str, _Versions], since: datetime, trail_start: datetime | None
 ) -> list[HistoryEntry]:
     """Return the entries that the ledger versions imply before the audit trail, oldest first."""
     entries = [
         entry
         for name, versions in ledgers.items()
-        for entry in build_ledger_history(name, versions)
+        for entry in (
+            *build_ledger_history(name, (ledger for _, ledger in versions)),
+            *list_hold_ends(name, versions),
+        )
         if since <= entry.at and (trail_start is None or entry.at < trail_start)
     ]
     return sorted(entries, key=lambda entry: entry.at)
@@ -198,7 +204,7 @@ def _validate_names(runtime: Runtime, names: Collection[str]) -> None:
 
 def _read_ledgers(
     runtime: Runtime, targets: Iterable[str], *, all_versions: bool
-) -> tuple[dict[str, list[Ledger]], ServiceError | None]:
+) -> tuple[dict[str, _Versions], ServiceError | None]:
     """Return the ledger versions by target, oldest first, and the error that stopped the reading.
 
     Versions that cannot be decoded are skipped. The error is None if all reads succeeded. After a
@@ -209,9 +215,9 @@ def _read_ledgers(
     """
     error: ServiceError | None = None
 
-    def read_versions(target: str) -> list[Ledger]:
+    def read_versions(target: str) -> _Versions:
         nonlocal error
-        ledgers: list[Ledger] = []
+        ledgers: _Versions = []
         if error is not None:  # After one failure, do not wait for a timeout on every other target.
             return ledgers
         try:
@@ -219,8 +225,10 @@ def _read_ledgers(
                 iter_ledger_versions(runtime.ledgers, target), None if all_versions else 1
             ):
                 assert record.document is not None
+                assert record.created_time is not None
                 with suppress(LedgerDecodeError):
-                    ledgers.append(decode_ledger(record.document, lenient=True))
+                    ledger = decode_ledger(record.document, lenient=True)
+                    ledgers.append((record.created_time, ledger))
         except ServiceError as read_error:
             error = read_error
         return ledgers[::-1]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import re
 import socket
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -25,6 +26,8 @@ A = TypeVar("A")
 T = TypeVar("T")
 
 _SHORT_VAULT_TIMEOUT = timedelta(seconds=2)
+
+_PLAIN_USER_NAME = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,8 +164,13 @@ def map_in_threads(threads: int, function: Callable[[A], T], items: Iterable[A])
 
 
 def current_operator() -> str:
-    """Return the operator who runs the command, as ``account@host``."""
-    return f"{current_user()}@{socket.gethostname()}"
+    """Return the operator who runs the command, as ``account@host`` or ``account@host (sudo: NAME)``.
+
+    Any user can set ``SUDO_USER``, so it only follows the account, and only if it is a plain name.
+    """
+    operator = f"{current_user()}@{socket.gethostname()}"
+    name = os.environ.get("SUDO_USER", "")
+    return f"{operator} (sudo: {name})" if _PLAIN_USER_NAME.fullmatch(name) else operator
 
 
 def current_user() -> str:

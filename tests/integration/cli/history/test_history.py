@@ -57,6 +57,17 @@ def test_history_lists_actions_with_their_operators_and_served_keys(stand: Stand
     assert off == f"key {old} disabled. An operator retired the key"
 
 
+@pytest.mark.parametrize(
+    ("name", "suffix"),
+    [("operator1", " (sudo: operator1)"), ("", ""), ("a) released it", ""), ("a\n", "")],
+)
+def test_a_plain_name_in_sudo_user_follows_the_operator(stand: Stand, name, suffix) -> None:
+    stand.call("run", "--once")
+    stand.call("hold", "billing-api", "--why", "migration", SUDO_USER=name)
+    held = history_sentences(stand, "billing-api")[-1]
+    assert re.fullmatch(rf"\S+@\S+{re.escape(suffix)} put it on hold: migration", held)
+
+
 def test_without_a_name_each_line_has_its_target(rotated: Stand) -> None:
     names = [line.partition(": ")[0] for line in history_sentences(rotated)]
     assert sorted(names) == [*["billing-api"] * 4, "search"]
@@ -111,7 +122,9 @@ def test_history_falls_back_to_the_ledgers_without_an_audit_trail_and_says_so(
         assert why in note
         assert "the ledgers, which have less detail" in note
         assert "rotator saw it for the first time" in result.stdout
-        assert "put it on hold: migration" in result.stdout
+        *_, held, ended = result.stdout.splitlines()
+        assert held.endswith("put it on hold: migration")
+        assert ended.endswith("its hold ended")
         assert f" -> {new}" in result.stdout
 
 
