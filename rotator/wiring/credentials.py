@@ -14,7 +14,7 @@ from rotator.ports import Clock
 from rotator.secret import Secret
 from rotator.wiring.mode import Mode, Needs, resolve_needs
 
-MANAGEMENT_KEY_CACHE_SECONDS = 300.0
+MANAGEMENT_KEY_CACHE_SECONDS = 60.0
 """How long a management key that is stored in Vault is cached."""
 
 

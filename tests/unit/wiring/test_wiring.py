@@ -19,6 +19,7 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from rotator.wiring import READ_ONLY_COMMANDS, Runtime, create_runtime
+from rotator.wiring.credentials import ManagementKeyProvider
 from rotator.wiring.mode import Mode, Needs, resolve_needs
 from rotator.wiring.runtime import ReadOnlyAuditSink
 from tests.support.openrouter.raw_server import RawServer, send_response
@@ -122,6 +123,21 @@ def test_a_key_in_vault_is_remembered_and_read_again_once_it_was_rejected(stand:
     context.rate_limiter.block_writes("HTTP 401")
     context.issuer.list_keys(None)
     assert reads() == 2
+    services.close()
+
+
+def test_a_key_in_vault_is_read_again_after_a_minute(stand: Stand) -> None:
+    stand.sandbox.vault.write("root", {"key": stand.sandbox.management_key})
+    stand.write(management_key='{ vault = "secret/root#key" }')
+    context, services = open_runtime(stand, "rotate")
+    source = stand.config().openrouter.management_key
+    read = ManagementKeyProvider(
+        source, services.secret_resolver, context.rate_limiter, stand.times
+    )
+    assert read().reveal() == stand.sandbox.management_key
+    stand.sandbox.vault.write("root", {"key": "new"})
+    stand.times.advance(timedelta(minutes=1))
+    assert read().reveal() == "new"
     services.close()
 
 
