@@ -32,7 +32,9 @@ class _Use(Enum):
     WATCH = auto()
     """A file that an application used to read its key from."""
     READ = auto()
-    """A certificate, or a program or directory that a hook needs."""
+    """A program or directory that a hook needs."""
+    TLS = auto()
+    """A certificate, or its private key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,14 +61,13 @@ def list_systemd_steps(config: Config) -> Iterator[str]:
                 f"`rotator check` verifies; {_DROP_IN_GUIDE}"
             )
         elif hidden:
-            fix = (
-                "remove the setting once the application has switched"
-                if entry.use is _Use.WATCH
-                else "use another path, or add a drop-in"
-            )
+            fix = {
+                _Use.WATCH: f"remove the setting once the application has switched; {_DROP_IN_GUIDE}",
+                _Use.TLS: "move the file to a directory such as /etc/rotator, and change the setting",
+            }.get(entry.use, f"use another path, or add a drop-in; {_DROP_IN_GUIDE}")
             yield (
                 f"{entry.setting}: the service cannot see {entry.path}, because its unit hides "
-                f"{hidden}: {fix}; {_DROP_IN_GUIDE}"
+                f"{hidden}: {fix}"
             )
 
 
@@ -78,8 +79,7 @@ def list_container_steps(config: Config) -> Iterator[str]:
             _Use.WRITE: "mount its directory at the same path, and let user 10001 write the file",
             _Use.WATCH: "mount its directory at the same path, or remove the setting once the "
             "application has switched",
-            _Use.READ: "provide it in the container, or change the setting",
-        }[entry.use]
+        }.get(entry.use, "provide it in the container, or change the setting")
         yield f"{entry.setting}: {entry.path} is a path on this machine: {fix}"
 
 
@@ -88,7 +88,7 @@ def _find_host_paths(config: Config) -> Iterator[_HostPath]:
     for name, table in (("openrouter", config.openrouter), ("vault", config.vault)):
         for setting, value in table or ():
             if isinstance(value, Path):
-                yield _HostPath(f"{name}.{setting}", value, _Use.READ)
+                yield _HostPath(f"{name}.{setting}", value, _Use.TLS)
     for target in config.targets:
         for file in target.files:
             yield _HostPath(f"files of {target.name}", Path(file), _Use.WRITE)

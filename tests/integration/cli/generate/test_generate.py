@@ -270,6 +270,16 @@ def test_paths_that_the_service_may_not_see_are_kept_and_named(
     assert steps == named.split()
 
 
+def test_a_certificate_in_a_home_directory_is_to_be_moved(config: Path) -> None:
+    config.write_text(config.read_text().replace("[vault]", '[vault]\nca_cert = "/home/me/ca.pem"'))
+    (step,) = (
+        line for line in generate(config, "service-config").stderr.splitlines() if "ca.pem" in line
+    )
+    assert step.endswith(
+        "move the file to a directory such as /etc/rotator, and change the setting"
+    )
+
+
 @pytest.mark.parametrize("what", [["service-config"], ["systemd", "--executable", "/bin/sh"]])
 def test_a_suggested_command_works_with_a_space_in_the_path(
     tmp_path: Path, what: list[str]
