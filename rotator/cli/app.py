@@ -45,10 +45,11 @@ if TYPE_CHECKING:
 
 COMMAND_SECTIONS = {
     "Common commands": {
+        "init": ("init.command", "Find your keys and write a configuration file."),
+        "check": ("check", "Check the configuration, connections and permissions."),
         "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
         "add": ("add.command", "Rotate an application's key, and deliver each new key."),
         "remove": ("remove", "Stop rotating an application's key, or revoke its keys."),
-        "service": ("service", "Run rotator every 15 minutes, with systemd, launchd or cron."),
         "status": ("status", "Show each target's key, next rotation and problems."),
         "rotate": ("rotate", "Replace a target's key now, regardless of the schedule."),
         "leaked": ("leaked.command", "Identify leaked keys, replace them and revoke them."),
@@ -59,8 +60,7 @@ COMMAND_SECTIONS = {
         "docs": ("docs", "Read or search the manual."),
     },
     "Set up and run": {
-        "init": ("init.command", "Find your keys and write a configuration file."),
-        "check": ("check", "Check the configuration, connections and permissions."),
+        "service": ("service", "Run rotator every 15 minutes, with systemd, launchd or cron."),
         "selftest": ("selftest", "Test rotator's assumptions against your OpenRouter account."),
         "vault-policy": (
             "vault_policy",

@@ -108,7 +108,7 @@ def append_element(text: str, path: KeyPath, value: object) -> str:
     if path[-1] not in table:
         return set_value(text, path, [value])
     table[path[-1]].append(value)
-    return _verify(_append_element(text, path, _render(value)), expected, path)
+    return _verify(_append_element(text, path, render_inline(value)), expected, path)
 
 
 def append_table(text: str, table: str) -> str:
@@ -148,11 +148,11 @@ def _open_parent(document: dict[str, Any], path: KeyPath) -> Any:
 
 def _set(text: str, path: KeyPath, value: object) -> str:
     if (span := index_value_spans(text).get(path)) is not None:
-        return _splice(text, span, _render(value))
+        return _splice(text, span, render_inline(value))
     statements = list(_list_statements(text, path))
     is_table = bool(statements) and not any(_list_statements(text, (*path, 0)))
     if not (is_table and isinstance(value, dict) and value):
-        return _insert(_remove(text, path), path, _render(value))
+        return _insert(_remove(text, path), path, render_inline(value))
     # The table has a header or dotted keys, and keeps that form. Old keys are removed last, so that
     # the new ones can take their place.
     for key, inner in value.items():
@@ -180,13 +180,13 @@ def _insert(text: str, path: KeyPath, value: str) -> str:
         if len(statement.table) <= len(parent) and (statement.path != parent or statement.is_header)
     ]
     if not siblings and parent in spans:
-        return _splice(text, spans[parent], f"{{ {_render_key(path[len(parent) :])} = {value} }}")
+        return _splice(text, spans[parent], f"{{ {render_key(path[len(parent) :])} = {value} }}")
     if not siblings or (not parent and len(path) > 1):
         return _append_section(
-            text, f"[{_render_key(path[:-1])}]\n{_render_key(path[-1:])} = {value}"
+            text, f"[{render_key(path[:-1])}]\n{render_key(path[-1:])} = {value}"
         )
     last = siblings[-1]
-    pair = f"{_render_key(path[len(last.table) :])} = {value}"
+    pair = f"{render_key(path[len(last.table) :])} = {value}"
     if last.table in spans:
         return _splice(text, slice(last.span.stop, last.span.stop), f", {pair}")
     indentation = text[find_line_start(text, last.span.start) : last.span.start]
@@ -272,17 +272,17 @@ def _detect_newline(text: str) -> str:
     return "\r\n" if "\r\n" in text else "\n"
 
 
-def _render_key(path: KeyPath) -> str:
+def render_key(path: KeyPath) -> str:
     """Return a dotted key. A header has no indexes, because it refers to an array's last table."""
     keys = (key for key in path if isinstance(key, str))
     return ".".join(key if BARE_KEY.fullmatch(key) else render_string(key) for key in keys)
 
 
-def _render(value: object) -> str:
+def render_inline(value: object) -> str:
     """Return a value as TOML on one line. A dictionary becomes an inline table."""
     if isinstance(value, dict):
-        pairs = (f"{_render_key((key,))} = {_render(inner)}" for key, inner in value.items())
+        pairs = (f"{render_key((key,))} = {render_inline(inner)}" for key, inner in value.items())
         return "{ " + ", ".join(pairs) + " }"
     if isinstance(value, list):
-        return f"[{', '.join(map(_render, value))}]"
+        return f"[{', '.join(map(render_inline, value))}]"
     return render_string(value) if isinstance(value, str) else json.dumps(value)

@@ -17,6 +17,7 @@ from rotator.config.parsers import strip_quotes
 from rotator.config.secrets import MAX_SECRET_BYTES
 from rotator.core.formatting import pluralize
 from rotator.secret import Secret
+from rotator.services.common.config_file import ManualEdit
 from rotator.services.notify.destinations import (
     PING_ID,
     DestinationRemoval,
@@ -138,7 +139,7 @@ def remove(session: CliSession, *, destination_id: str | None, yes: bool) -> Non
         raise click.UsageError("give one ID at a time, because the later numbers then change")
     config = session.load_config()
 
-    def confirm(removal: DestinationRemoval) -> None:
+    def confirm(removal: DestinationRemoval, manual_edit: ManualEdit | None) -> None:
         destination = removal.destination
         echo(f"This removes {_format_name(removal)} from {config.source}")
         fate = "is deleted" if removal.deleted_file else "is not changed"
@@ -147,7 +148,7 @@ def remove(session: CliSession, *, destination_id: str | None, yes: bool) -> Non
         )
         if removal.is_last:
             warn("no other destination is left, so rotator will not notify you of problems")
-        require_confirmation(InterruptFlag(), yes=yes)
+        require_confirmation(InterruptFlag(), yes=yes, manual_edit=manual_edit)
 
     removal = remove_destination(config, destination_id, terminal_caller(), confirm)
     echo(f"Removed {_format_name(removal)}.")

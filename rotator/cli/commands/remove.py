@@ -79,20 +79,26 @@ def remove(session: CliSession, *, name: str, revoke: bool, yes: bool) -> int:
             _print_file_preview(plan, file_removal)
         for removal in plan.targets:
             _print_target_preview(plan, removal)
-        require_confirmation(interrupt, yes=yes)
+        if manual_edit := plan.find_manual_edit():
+            _print_policy_lines(plan)
+        require_confirmation(interrupt, yes=yes, manual_edit=manual_edit)
 
     caller = terminal_caller(interrupt)
     plan = remove_application(session.load_config(), name, confirm, caller, revoke=revoke)
     for line in _list_results(plan):
         echo(line)
+    _print_policy_lines(plan)
+    return exit_codes.DONE
+
+
+def _print_policy_lines(plan: RemovePlan) -> None:
     if plan.policy_lines:
         echo(
-            "`rotator vault-policy` no longer prints the following lines. Keep them in the policy "
-            "until the target's last old key is deleted:"
+            "Without the target, `rotator vault-policy` no longer prints the following lines. Keep "
+            "them in the policy until the target's last old key is deleted:"
         )
     for line in plan.policy_lines:
         echo(line, wrap=False)
-    return exit_codes.DONE
 
 
 def _print_file_preview(plan: RemovePlan, removal: FileRemoval) -> None:

@@ -11,6 +11,7 @@ from rotator.cli.common.session import InterruptFlag, is_confirmed
 from rotator.cli.output import echo
 from rotator.core.formatting import format_limit, quote_untrusted, short_hash
 from rotator.core.keys.model import IssuedKey
+from rotator.services.common.config_file import ManualEdit
 from rotator.services.common.errors import ChangeRefusedError
 
 _LABEL_WIDTH = len("  Rotation  ")
@@ -31,8 +32,34 @@ def describe_key(key: IssuedKey) -> str:
     return f"{name}, {limit}" if key.limits_known else name
 
 
-def require_confirmation(interrupt: InterruptFlag, *, yes: bool) -> None:
-    """Ask whether to continue, and raise an error if not. Later signals only set `interrupt`."""
+def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
+    """Print numbered steps, each with its text to copy, if it has any."""
+    for number, (instruction, text) in enumerate(steps, 1):
+        echo(f"{number}. {instruction}", indent=3)
+        echo()
+        if text:
+            for line in text.split("\n"):
+                echo(f"   {line}".rstrip(), wrap=False)
+            echo()
+
+
+def require_confirmation(
+    interrupt: InterruptFlag, *, yes: bool, manual_edit: ManualEdit | None = None
+) -> None:
+    """Ask whether to continue, and raise an error if not. Later signals only set `interrupt`.
+
+    A `manual_edit` is printed instead of the question, and ends the command.
+    """
+    if manual_edit is not None:
+        echo("This needs the following edit of the configuration:")
+        echo()
+        print_manual_steps(manual_edit.steps)
+        repeat = ", then repeat this command" if manual_edit.needs_repeat else ""
+        raise ChangeRefusedError(
+            manual_edit.cause,
+            "make the edit above in the configuration's source, and apply it as `rotator docs "
+            f"changes` describes{repeat}",
+        )
     if not is_confirmed("Continue?", yes=yes):
         if os.isatty(0):
             raise click.Abort

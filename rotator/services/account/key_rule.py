@@ -31,7 +31,9 @@ from rotator.errors import RotatorError
 from rotator.services.account.keys import select_entry
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.config_file import (
-    ensure_replaceable,
+    ManualEdit,
+    find_manual_edit,
+    find_write_obstacle,
     lock_config,
     read_config,
     write_config,
@@ -87,15 +89,19 @@ class RuleResult:
     pending: int
     error: str
     has_run: bool
+    is_writable: bool
 
 
 def change_rule(
-    config: Config, request: RuleRequest, caller: Caller, confirm: Callable[[RulePreview], None]
+    config: Config,
+    request: RuleRequest,
+    caller: Caller,
+    confirm: Callable[[RulePreview, ManualEdit | None], None],
 ) -> RuleResult:
     """Write the rule into the configuration and apply it, unless `confirm` raises an error.
 
     An ended rule stays in the file without a limit until its limits are removed, so that later
-    runs finish an interrupted command.
+    runs finish an interrupted command. In a read-only file, it stays afterwards too.
     """
     if (loaded := read_config(config.source)) is None:
         raise ChangeRefusedError(f"{config.source} no longer exists")
@@ -109,15 +115,18 @@ def change_rule(
         for reference in request.exceptions:
             for setting, value in _resolve_exception(runtime, reference, keys, previous, caller):
                 edited = _add_exception(edited, setting, value)
-        if edited != text:
-            ensure_replaceable(config.source)
-        config = parse(edited.encode(), config.source)
+        edited_config = parse(edited.encode(), config.source)
+        if edited_config.key_rule == config.key_rule:
+            edited = text
+        else:
+            config = edited_config
         rule = config.key_rule or KeyRule()
         if rule.limit is None and not rule.disables and request.exceptions:
             raise InvalidRequestError("--except needs a rule: add one, as in --default 50/month")
         preview = _preview(runtime, previous, rule, keys)
         last_run, _ = read_last_run(runtime.ledgers, config.rules) or (None, "")
-    confirm(preview)
+    edit = find_manual_edit(config.source, text, edited, needs_repeat=bool(preview.steps))
+    confirm(preview, edit)
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
         context, _ = runtime.load_targets(runtime.context())
         runtime.audit_start(context)
@@ -135,10 +144,12 @@ def change_rule(
                 break
             keys = report.keys
             context.clock.sleep(1.0)
-    if rule == KeyRule() and not report.pending and not report.error:
+    is_writable = find_write_obstacle(config.source) is None
+    if rule == KeyRule() and is_writable and not report.pending and not report.error:
         _write(config, remove_table(edited, (_TABLE,)), edited, caller)
     steps = _list_completed_steps(preview, report)
-    return RuleResult(previous, rule, steps, report.pending, report.error, last_run is not None)
+    has_run = last_run is not None
+    return RuleResult(previous, rule, steps, report.pending, report.error, has_run, is_writable)
 
 
 def _list_completed_steps(preview: RulePreview, report: RuleReport) -> list[RuleStep]:

@@ -11,6 +11,7 @@ from rotator.config.editor import ShellHook
 from rotator.core.keys.model import IssuedKey
 from rotator.core.spending.key_shares import KeyShare
 from rotator.core.target import SecretRef
+from rotator.services.common.config_file import ManualEdit
 from rotator.services.common.standalone import NO_NETWORK_OPTIONS, NetworkOptions
 
 
@@ -219,10 +220,15 @@ class TargetPlan:
         return not is_configured or self.changes_hook or any(changes)
 
     @property
+    def changes_keys(self) -> bool:
+        """Whether there is work besides the edit of the configuration."""
+        changes = (self.adopts, self.creates_key, self.delivers, self.removes_limit)
+        return self.confirms_limit or any((*changes, self.key_shares))
+
+    @property
     def has_work(self) -> bool:
         """Whether anything changes at all."""
-        changes = (self.adopts, self.creates_key, self.delivers, self.removes_limit)
-        return self.changes_config or self.confirms_limit or any((*changes, self.key_shares))
+        return self.changes_config or self.changes_keys
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,6 +241,7 @@ class AddPlan:
         warnings: what the operator should know before confirming, each with its next step.
         network_changes: each setting of an existing ``[openrouter]`` table that changes, with its
             value. A proxy's URL lacks its password.
+        manual_edit: set if this user cannot write the configuration, so that the plan is only shown.
     """
 
     targets: tuple[TargetPlan, ...]
@@ -242,6 +249,12 @@ class AddPlan:
     continues_store: bool = field(default=False, compare=False)
     warnings: tuple[str, ...] = field(default=(), compare=False)
     network_changes: tuple[tuple[str, str], ...] = ()
+    manual_edit: ManualEdit | None = None
+
+    @property
+    def changes_keys(self) -> bool:
+        """Whether there is work besides the edit of the configuration."""
+        return any(target.changes_keys for target in self.targets)
 
     @property
     def changes_config(self) -> bool:
@@ -251,7 +264,7 @@ class AddPlan:
     @property
     def has_work(self) -> bool:
         """Whether anything changes at all."""
-        return self.changes_config or any(target.has_work for target in self.targets)
+        return self.changes_config or self.changes_keys
 
     @property
     def untested_restart(self) -> TargetPlan | None:

@@ -74,7 +74,7 @@ def explain_manual_steps(
         )
         instruction = f"Add to {config.source}{limits if request.replaces else ''}:"
         steps.append((instruction, "\n\n".join(tables)))
-    steps.append(("Update rotator's policy in Vault with the output of:", "rotator vault-policy"))
+    steps.append(("Append this output to rotator's policy in Vault:", "rotator vault-policy"))
     options = {
         "--every": request.every and format_duration(request.every),
         "--limit": "none" if request.limit == inf else request.limit,

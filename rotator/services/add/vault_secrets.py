@@ -22,7 +22,7 @@ from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
 from rotator.engine.storage.usage_reports import read_stored_usage
-from rotator.errors import RejectedError, UnauthorizedError, UnreadableSecretError
+from rotator.errors import RejectedError, RotatorError, UnauthorizedError, UnreadableSecretError
 from rotator.services.add.config_edit import apply_plan
 from rotator.services.add.model import AddPlan, AddRequest, TargetOrigin, TargetPlan
 from rotator.services.add.plan import find_free_name
@@ -37,7 +37,7 @@ from rotator.services.add.workflow import AddFailedError, prepare_targets, requi
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
 from rotator.services.common.config_file import (
-    ensure_replaceable,
+    find_manual_edit,
     lock_config,
     read_config,
     write_config,
@@ -45,6 +45,7 @@ from rotator.services.common.config_file import (
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.common.management_key import hash_management_key, list_exposure_warnings
+from rotator.services.common.policy_lines import list_read_lines
 from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 
@@ -74,7 +75,7 @@ def add_vault_secrets(
     """Write a target for each key in the secrets, or return None if Vault is not configured.
 
     Args:
-        confirm: shows the plan, and raises an error to cancel.
+        confirm: shows the plan, and raises an error to cancel or if the edit is manual.
 
     Raises:
         ChangeRefusedError, AddFailedError, ConfigurationError, ServiceError: nothing was changed.
@@ -107,8 +108,8 @@ def add_vault_secrets(
             f"cannot remove the limit of {new[0]} before rotator's policy covers its secret: add "
             f"the secret without --limit, and then run `rotator add --name {new[0]} --limit none`"
         )
-    ensure_replaceable(request.config_file)
-    confirm(plan)
+    edit = find_manual_edit(request.config_file, text, edited, needs_repeat=plan.changes_keys)
+    confirm(replace(plan, manual_edit=edit))
     with lock_config(request.config_file, caller.warn):
         if removals:
             prepare_targets(AddPlan(removals), {}, request.network.override(config), caller)
@@ -169,6 +170,7 @@ def _read_with_any_login(
     try:
         return _read(config, paths, caller)
     except _ACCESS_ERRORS as error:
+        policy_advice = _advise_on_policy(config, paths, error, caller)
         environment = VaultEnvironment(environ)
         source, token = environment.find_token()
         address = environment.find_address()
@@ -178,6 +180,7 @@ def _read_with_any_login(
                 f"cannot read {', '.join(paths)} with rotator's login: {error}",
                 f"to use your own login, set {environment.prefix}_ADDR to {config.vault.address}, "
                 f"run `{environment.command} login`, and repeat this command",
+                *policy_advice,
             ) from None
     caller.warn("rotator's login cannot read the secret, so your own Vault login is used")
     vault = config.vault.model_copy(update={"auth": TokenAuth(method="token", token=source)})
@@ -191,7 +194,20 @@ def _read_with_any_login(
             f"your own Vault login cannot read {', '.join(paths)}: {error.summary}",
             "check the path: it must name an existing file, or a secret that your login may read "
             "in a KV version 2 engine, such as secret/apps/NAME",
+            *policy_advice,
         ) from None
+
+
+def _advise_on_policy(
+    config: Config, paths: Sequence[str], error: RotatorError, caller: Caller
+) -> list[str]:
+    """Return how to let rotator read the secrets, if its policy is all that prevents that."""
+    if not (isinstance(error, RejectedError) and error.is_store_error and error.status == 403):
+        return []
+    with open_runtime(config, Mode.READ_STORE, caller) as runtime:
+        lines = " ".join(f"`{line}`" for line in list_read_lines(runtime, paths))
+    result = "Repeating this command then gives the [[target]]"
+    return [f"or append {lines} to rotator's Vault policy. {result}"]
 
 
 def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:

@@ -67,6 +67,7 @@ from rotator.services.add.vault import explain_manual_steps
 from rotator.services.common.clock import current_time
 from rotator.services.common.config_file import (
     ensure_replaceable,
+    find_manual_edit,
     lock_config,
     read_config,
     write_config,
@@ -218,7 +219,8 @@ def _propose(
     else:
         changes = list_network_changes(request.network, existing[0], environ)
         plan = replace(plan, network_changes=tuple(changes))
-        if plan.changes_config:
+        # Any other edit may have a hook's command or a proxy's password, and is not printed.
+        if plan.changes_config and (plan.network_changes or not request.is_settings_only):
             ensure_replaceable(request.config_file)
     config, edited = apply_plan(plan, setup.config, apply_network_changes(plan, setup.text))
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, config, edited)))
@@ -238,6 +240,9 @@ def _propose(
         plan = replace(
             plan, warnings=(*plan.warnings, f"{MISSING_LAST_USE}. To prevent that, {advice}")
         )
+    if existing is not None:
+        edit = find_manual_edit(config.source, setup.text, edited, needs_repeat=plan.changes_keys)
+        plan = replace(plan, manual_edit=edit)
     return _Proposal(replace(plan, targets=targets), setup, keys)
 
 

@@ -7,12 +7,14 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.config import Config, parse, toml_edit
 from rotator.config.load import MAX_CONFIG_BYTES
 from rotator.config.secrets import describe_read_error
-from rotator.errors import ConfigurationError
+from rotator.config.toml_difference import Step, list_edit_steps
+from rotator.errors import ConfigurationError, Problem
 from rotator.regular_files import read_regular_file, write_atomically
 from rotator.services.common.errors import ChangeRefusedError
 
@@ -35,19 +37,50 @@ def read_config(file: Path) -> tuple[Config, str] | None:
     return parse(content, file), content.decode("utf-8-sig")
 
 
+@dataclass(frozen=True, slots=True)
+class ManualEdit:
+    """An edit that the operator must make, because this user cannot replace the configuration.
+
+    Attributes:
+        cause: why the file cannot be changed.
+        needs_repeat: whether the command has work on keys left, which it does after the edit.
+    """
+
+    cause: str
+    steps: tuple[Step, ...]
+    needs_repeat: bool
+
+
+def find_manual_edit(
+    file: Path, text: str, edited: str, *, needs_repeat: bool
+) -> ManualEdit | None:
+    """Return the edit for the operator, or None if there is none or this user can write it."""
+    if edited == text or (obstacle := find_write_obstacle(file)) is None:
+        return None
+    return ManualEdit(obstacle.cause, list_edit_steps(text, edited), needs_repeat)
+
+
 def ensure_replaceable(file: Path) -> None:
     """Raise `ChangeRefusedError` if this user cannot replace an existing file and keep its owner."""
+    if obstacle := find_write_obstacle(file):
+        raise ChangeRefusedError(f"{obstacle.cause}: {obstacle.advice}")
+
+
+def find_write_obstacle(file: Path) -> Problem | None:
+    """Return why this user cannot replace an existing file and keep its owner, or None."""
     real = _follow_link(file)
     for path in (real, real.parent):
         if not os.access(path, os.W_OK):
-            raise ChangeRefusedError(
-                f"cannot change {file}, because user {os.geteuid()} may not write to {path}: make "
-                "it writable, or run the command as its owner"
+            return Problem(
+                f"cannot change {file}, because user {os.geteuid()} may not write to {path}",
+                "make it writable, or run the command as its owner",
             )
     if os.geteuid() not in {0, owner := real.stat().st_uid}:
-        raise ChangeRefusedError(
-            f"cannot change {file}, because it belongs to user {owner}: run the command as that user"
+        return Problem(
+            f"cannot change {file}, because it belongs to user {owner}",
+            "run the command as that user",
         )
+    return None
 
 
 @contextmanager

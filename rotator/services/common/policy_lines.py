@@ -1,4 +1,4 @@
-"""The lines of the Vault policy that a target needs after it has left the configuration.
+"""The lines of the Vault policy that a target needs while it is not in the configuration.
 
 `vault-policy` prints only what the configuration names. But rotator reads a secret before it
 disables a key that was in it, and records each step in the ledger.
@@ -6,6 +6,7 @@ disables a key that was in it, and records each step in the ledger.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,16 @@ def list_policy_lines(runtime: Runtime, target: Target) -> tuple[str, ...]:
     if not isinstance(backend := runtime.backend, VaultBackend):
         return ()
     return tuple(rule.to_hcl() for rule in _list_rules(backend, target.name, target.secret))
+
+
+def list_read_lines(runtime: Runtime, paths: Iterable[str]) -> list[str]:
+    """Return the lines that allow only reading Vault secrets, which no target has yet."""
+    from rotator.wiring.vault_capabilities import READ_CAPABILITIES, VaultPolicyRule
+
+    backend = runtime.backend
+    assert isinstance(backend, VaultBackend)
+    locations = map(backend.vault.locate, paths)
+    return [VaultPolicyRule(path.data, READ_CAPABILITIES, ()).to_hcl() for path in locations]
 
 
 def find_missing_policy_lines(

@@ -16,7 +16,8 @@ from rotator.config.toml_positions import KeyPath
 from rotator.core.target import NOTIFY_HOOK
 from rotator.errors import ConfigurationError, RotatorError
 from rotator.services.common.config_file import (
-    ensure_replaceable,
+    ManualEdit,
+    find_manual_edit,
     lock_config,
     parse_edited,
     read_config,
@@ -94,7 +95,7 @@ def remove_destination(
     config: Config,
     destination_id: str | None,
     caller: Caller,
-    confirm: Callable[[DestinationRemoval], None],
+    confirm: Callable[[DestinationRemoval, ManualEdit | None], None],
 ) -> DestinationRemoval:
     """Remove a destination or the ping from the configuration, even if its URL is unreadable.
 
@@ -114,16 +115,16 @@ def remove_destination(
             f"cannot remove the last destination, because a hook in {config.source} has `call = "
             '"notify"`: delete that hook, or run `rotator notify add` first'
         )
-    ensure_replaceable(config.source)
     with refuse_uneditable(config):
         edited = _remove_setting(text, ("notify", "to") if is_last else destination.setting)
     unused_file = _find_unused_file(destination.source, parse_edited(config, edited))
     # A daemon reads the file for each notification, until it is restarted.
     has_daemon = may_daemon_be_running(config, caller)
-    removal = DestinationRemoval(
-        destination, None if has_daemon else unused_file, is_last, has_daemon
-    )
-    confirm(removal)
+    # A repeated command would remove the next destination.
+    edit = find_manual_edit(config.source, text, edited, needs_repeat=False)
+    deleted_file = None if has_daemon or edit else unused_file
+    removal = DestinationRemoval(destination, deleted_file, is_last, has_daemon)
+    confirm(removal, edit)
     with lock_config(config.source, caller.warn):
         try:
             write_config(config.source, edited, text)

@@ -12,6 +12,7 @@ from rotator.config import Config, SecretResolver
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ConfigurationError, RotatorError
 from rotator.secret import Secret
+from rotator.services.common.config_file import find_write_obstacle
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import ChangeRefusedError, InvalidRequestError
 from rotator.services.schedule import lookup
@@ -80,7 +81,7 @@ def add_destination(
     ):
         raise ChangeRefusedError(
             "the hardened service cannot read a user's private file: store the URL as a "
-            "credential; see `rotator docs install-systemd`"
+            "credential, and name that in `notify.to`; see `rotator docs install-systemd`"
         )
     url = read_url()
     ensure_storable_url(url)
@@ -89,6 +90,12 @@ def add_destination(
     if _is_configured(url, config):
         _send_test(url, config)
         return None
+    if obstacle := find_write_obstacle(config.source):
+        raise ChangeRefusedError(
+            obstacle.cause,
+            "store the URL as a secret, name that secret in `notify.to` in the configuration's "
+            "source, and apply the edit; see `rotator docs monitoring`",
+        )
     edit = SecretEdit(config.source, ("notify", "to"), "notify-url", url, is_list=True)
     ensure_applicable(edit, config)
     confirm(edit)

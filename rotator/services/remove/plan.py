@@ -25,7 +25,9 @@ from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import RotatorError, TransientError
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.config_file import (
+    ManualEdit,
     ensure_replaceable,
+    find_manual_edit,
     parse_edited,
     read_config,
 )
@@ -99,6 +101,12 @@ class RemovePlan:
         """Whether the configuration file changes."""
         return self.edited_text != self.text
 
+    def find_manual_edit(self) -> ManualEdit | None:
+        """Return the edit for the operator, if this user cannot write the configuration."""
+        has_keys = any(removal.keys for removal in self.targets)
+        file = self.config.source
+        return find_manual_edit(file, self.text, self.edited_text, needs_repeat=has_keys)
+
 
 def plan_removal(loaded: Config, subject: str, caller: Caller, *, revoke: bool) -> RemovePlan:
     """Return the plan for a target's name or a file's path. Nothing is changed."""
@@ -106,9 +114,10 @@ def plan_removal(loaded: Config, subject: str, caller: Caller, *, revoke: bool) 
         raise ChangeRefusedError(f"{loaded.source} was deleted: restore it")
     config, text = current
     plan = RemovePlan(config, text, config, text)
-    for name, files in (select_files(config, subject, revoke=revoke) or {subject: ()}).items():
+    selected_files = select_files(config, subject, revoke=revoke)
+    for name, files in (selected_files or {subject: ()}).items():
         plan = _add_edit(plan, name, files)
-    if plan.changes_config:
+    if selected_files and plan.changes_config:
         ensure_replaceable(config.source)
     with open_runtime(config, Mode.READ_ACCOUNT, caller) as runtime:
         context = runtime.context()

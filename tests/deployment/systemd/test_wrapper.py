@@ -71,7 +71,7 @@ def test_a_command_has_the_settings_of_the_service(host: SystemdHost, wrap, drop
     )
     expected = host.machine.run(*show.split(), "rotator.service").stdout
     assert "ProtectSystem=strict" in expected
-    actual = actual.replace("ROTATOR_CONFIG=/etc/rotator/config.toml", "")
+    actual = actual.replace("ROTATOR_CONFIG=/etc/rotator/config.toml SUDO_USER=", "")
     assert sorted(map(str.strip, actual.splitlines())) == sorted(expected.splitlines())
 
 
@@ -108,6 +108,11 @@ def test_arguments_streams_and_the_exit_code_pass_unchanged(wrap) -> None:
     assert wrap("cat; echo note >&2", commands) == "0\nnote\n0\n"
 
 
+def test_the_command_gets_the_operator_s_name_but_not_the_vault_token(wrap) -> None:
+    commands = "SUDO_USER=operator1 VAULT_TOKEN=admin wrapper add secret/apps/shop"
+    assert wrap('echo "[$SUDO_USER][$VAULT_TOKEN]"', commands) == "[operator1][]\n"
+
+
 def test_a_private_or_relative_file_reaches_the_command_and_no_copy_stays(wrap) -> None:
     cases = {
         "customer import 'my $file'": "private",
@@ -123,10 +128,15 @@ def test_a_private_or_relative_file_reaches_the_command_and_no_copy_stays(wrap) 
         "customer import missing": "/root/missing",
         "customer import x --group file": "file",
         "rotate file": "file",
+        "add secret/apps/shop": "secret/apps/shop",
+        "add app/link": "/root/app/link",
+        "add ./app/missing": "/root/app/missing",
+        "add missing": "/root/missing",
     }
     program = 'for last; do :; done; case $last in /run/*) cat "$last" ;; *) echo "$last" ;; esac'
     commands = [
         "echo private | tee file 'my $file' > ./-file; ln -sf file link",
+        "mkdir -p app; ln -sf gone app/link",
         "echo public > /opt/public; chmod 644 /opt/public",
         *(f"wrapper {arguments}" for arguments in cases),
         "find /run/rotator-* -type f",

@@ -117,7 +117,7 @@ def test_any_value_can_be_set_anywhere_and_no_comment_is_lost(path, value, newli
 
 @pytest.mark.parametrize("rendered", ["6", "5\nc = 1", "5 5"], ids=["wrong", "extra", "invalid"])
 def test_an_edit_is_refused_unless_it_parses_to_the_intended_document(monkeypatch, rendered):
-    monkeypatch.setattr(toml_edit, "_render", lambda value: rendered)
+    monkeypatch.setattr(toml_edit, "render_inline", lambda value: rendered)
     with pytest.raises(TomlEditError, match=r"cannot change a\.b "):
         set_value("[a]\n", ("a", "b"), 5)
 

@@ -19,7 +19,6 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.commands.add.output import (
     print_configured,
-    print_manual_steps,
     print_new_key,
     print_preview,
     print_summary,
@@ -38,7 +37,7 @@ from rotator.cli.common.amounts import (
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import parse_duration_option
 from rotator.cli.common.outcome_output import results_exit_code
-from rotator.cli.common.preview import require_confirmation
+from rotator.cli.common.preview import print_manual_steps, require_confirmation
 from rotator.cli.common.session import (
     InterruptFlag,
     is_confirmed,
@@ -365,11 +364,11 @@ class _TerminalConsole:
     def confirm(self, plan: AddPlan) -> None:
         print_preview(plan, self._request.config_file)
         if plan.has_work:
-            require_confirmation(self.interrupt, yes=self._yes)
+            require_confirmation(self.interrupt, yes=self._yes, manual_edit=plan.manual_edit)
 
     def confirm_secrets(self, plan: AddPlan) -> None:
         print_vault_preview(plan)
-        require_confirmation(self.interrupt, yes=self._yes)
+        require_confirmation(self.interrupt, yes=self._yes, manual_edit=plan.manual_edit)
 
     def confirm_trial(self, target: TargetPlan) -> bool:
         if self._yes:

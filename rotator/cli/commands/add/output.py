@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from rotator.cli.common.outcome_output import (
     format_hook_success,
     print_deliveries,
 )
-from rotator.cli.common.preview import Row, describe_key, print_rows
+from rotator.cli.common.preview import Row, describe_key, print_manual_steps, print_rows
 from rotator.cli.common.target_format import shorten_hook_failure
 from rotator.cli.output import echo, print_failure, warn
 from rotator.core.formatting import (
@@ -37,6 +37,9 @@ _HEADINGS = {
     TargetOrigin.STORE: "Target {}, which the store already has",
     TargetOrigin.CONFIGURATION: "Existing target {}",
 }
+
+_WRITE_POLICY = "printf '%s\\n' \"$policy\" | vault policy write rotator -"
+"""Not one pipeline, which would write half a policy if one of its sources failed."""
 
 _DAEMON_RESTORES_LIMIT = (
     "Until it has the new configuration, a daemon can change the key's limit again: repeat this "
@@ -75,6 +78,11 @@ def print_vault_preview(plan: AddPlan) -> None:
         echo()
     for warning in plan.warnings:
         warn(warning)
+    if plan.manual_edit and any(target.origin is TargetOrigin.NEW for target in plan.targets):
+        warn(
+            "before you apply the edit, append the new output of `rotator vault-policy` to "
+            "rotator's policy in Vault"
+        )
 
 
 def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]) -> None:
@@ -84,8 +92,8 @@ def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]
         echo("Nothing was changed, because this is already configured.")
     command = shlex.join(rotator)
     policy = (
-        "Update rotator's policy in Vault. If it has another name, replace the last `rotator`:",
-        f"{command} vault-policy | vault policy write rotator -",
+        "Append the new paths to rotator's policy in Vault, which is named `rotator` here:",
+        f"policy=$(vault policy read rotator && {command} vault-policy) && {_WRITE_POLICY}",
     )
     reload = (
         "If a daemon is running, send it SIGHUP. Preview what its next run will do:",
@@ -98,16 +106,6 @@ def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]
     print_manual_steps([reload] if is_settings_only else [policy, reload])
     if any(target.unsets_limit or (target.limit and target.key_shares) for target in plan.targets):
         echo(_DAEMON_RESTORES_LIMIT)
-
-
-def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
-    """Print numbered steps, each with its text to copy."""
-    for number, (instruction, text) in enumerate(steps, 1):
-        echo(f"{number}. {instruction}", indent=3)
-        echo()
-        for line in text.split("\n"):
-            echo(f"   {line}".rstrip(), wrap=False)
-        echo()
 
 
 def _list_rows(target: TargetPlan) -> Iterator[Row]:

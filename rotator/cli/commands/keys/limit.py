@@ -41,6 +41,7 @@ from rotator.errors import RotatorError
 from rotator.services.account.key_rule import RulePreview, RuleRequest, change_rule
 from rotator.services.account.keys import KeyLimitRequest, KeyListEntry, change_key_limit
 from rotator.services.common.clock import current_time
+from rotator.services.common.config_file import ManualEdit
 
 
 def _parse_key_limit(value: str) -> Amount:
@@ -202,9 +203,9 @@ def _change_rule(
     config = session.load_config()
     interrupt = InterruptFlag()
 
-    def confirm(preview: RulePreview) -> None:
+    def confirm(preview: RulePreview, manual_edit: ManualEdit | None) -> None:
         print_rule_preview(preview, config.openrouter.writes_per_minute)
-        require_confirmation(interrupt, yes=yes)
+        require_confirmation(interrupt, yes=yes, manual_edit=manual_edit)
 
     result = change_rule(config, request, terminal_caller(interrupt), confirm)
     print_steps(result.steps, is_done=True)
@@ -215,11 +216,14 @@ def _change_rule(
             "Later runs continue, or you can run this command again"
         )
     has_ended = result.rule == KeyRule()
-    echo(f"{'Removed the rule from' if has_ended else 'Saved the rule in'} {config.source}.")
+    if result.is_writable:
+        echo(f"{'Removed the rule from' if has_ended else 'Saved the rule in'} {config.source}.")
+    else:
+        echo(f"Applied the table [unmanaged_keys] of {config.source}, which is unchanged.")
     if not result.has_run and not has_ended:
         command = format_command("service", "install")
         echo(f"New keys are covered only while rotator runs. Run `{command}`.")
-    elif result.has_run and config.vault is not None:
+    elif result.has_run and result.is_writable and config.vault is not None:
         echo("If rotator also runs with a copy of that file, update the copy.")
     if is_in_doubt:
         print_undo(format_command("keys", "limit", *_list_rule_options(result.previous)))

@@ -42,10 +42,11 @@ def test_a_secret_that_the_policy_cannot_read_is_added_with_the_operator_s_login
     denied = stand.call("add", path, "--yes", **login | {"VAULT_TOKEN": token})
     assert (denied.exit_code, stand.path.read_text()) == (2, text)
     assert "your own Vault login cannot read" in " ".join(denied.output.split())
+    assert f'path "secret/data/{folder}/shop"' in " ".join(denied.output.split())
 
     added = stand.call("add", path, "--yes", **login)
     assert added.exit_code == 0, added.output
-    assert "vault-policy | vault policy write rotator -" in added.stdout
+    assert "policy=$(vault policy read rotator && rotator " in added.stdout
     secret = admin.secrets.kv.v2.read_secret_version(
         f"{folder}/shop", raise_on_deleted_version=True
     )

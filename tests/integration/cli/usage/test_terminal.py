@@ -327,7 +327,7 @@ def test_the_main_help_lists_each_command_once_without_truncating_its_summary() 
     listed = shown.partition("Common commands:")[2].partition("Options:")[0]
     names = re.findall(r"^  (\S+) +\S.*\.$", listed, re.MULTILINE)
     assert names == list(COMMANDS)
-    assert names[:7] == ["run", "add", "remove", "service", "status", "rotate", "leaked"]
+    assert names[:8] == ["init", "check", "run", "add", "remove", "status", "rotate", "leaked"]
     assert "..." not in listed
 
 
