@@ -4,8 +4,7 @@
 #   vault agent -config=vault-agent-file.hcl
 #
 # /run is empty after a reboot, so run the agent as a service that starts before the application.
-# With systemd, set User= to the application's user, RuntimeDirectory=billing and
-# RuntimeDirectoryPreserve=yes.
+# systemd/billing-agent.service is such a service.
 #
 # The agent logs in with the application's own AppRole (`rotator docs applications choose-a-method`).
 # The agent renews its token, but not its secret ID. While Vault is unavailable or rejects the login,

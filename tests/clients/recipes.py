@@ -45,6 +45,7 @@ def substitute(source, replacements):
 
 def python_program(name, source, calls, python=PYTHON):
     source = re.sub(r"(OpenAI\()", r"\1max_retries=0, ", source)
+    source = source.replace(", retry_config=retries", "")
     source = re.sub(r"(\bOpenRouter\()", r"\1retry_config=None, ", source)
     traffic = (ROOT / "tests/clients/traffic.py").read_text()
     return Program(name, (python, "-c"), f"{source}\n{traffic}\nasyncio.run(send_forever({calls}))")

@@ -7,6 +7,7 @@ from dataclasses import replace
 import hvac
 import pytest
 
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.clients.harness import (
     SETTINGS,
     check_recovery_from_leak,
@@ -72,6 +73,16 @@ def test_each_recipe_follows_its_key_in_the_embedded_store(embedded, store_file)
     with running(embedded, file_recipes(embedded.sandbox.openrouter_url, store_file)) as clients:
         check_routine_rotations(embedded, clients)
         check_recovery_from_leak(embedded, clients)
+
+
+def test_the_recipe_for_chat_openrouter_waits_for_a_slow_answer(embedded, store_file):
+    recipes = file_recipes(embedded.sandbox.openrouter_url, store_file)
+    (recipe,) = (recipe for recipe in recipes if "ChatOpenRouter" in recipe.name)
+    source = recipe.source.replace("asyncio.run(send_forever(langchain_calls(model)))", "")
+    # Without a timeout of its own, the SDK gives up after five seconds.
+    slow = Fault(kind=FaultKind.LATENCY, path="*/chat/completions", seconds=6)
+    embedded.sandbox.faults.add(slow)
+    subprocess.run([*recipe.interpreter, f"{source}model.invoke('ping')"], check=True, timeout=300)
 
 
 def test_a_client_that_reads_its_key_once_fails_the_check(embedded, store_file):

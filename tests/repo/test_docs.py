@@ -80,14 +80,14 @@ def command_lines(where: str, text: str) -> Iterator[DocumentedCommand]:
     """Yield each rotator command in a shell script, without pipes and redirections."""
     for line in text.replace("\\\n", " ").splitlines():
         try:
-            lexer = shlex.shlex(line, posix=True, punctuation_chars="|&;>")
+            lexer = shlex.shlex(line, posix=True, punctuation_chars="|&;>)")
             lexer.whitespace_split = True
             words = list(lexer)
         except ValueError:  # a multi-line quoted string, which no rotator command has
             continue
         part: list[str] = []
         for word in [*words, ";"]:
-            if set(word) <= set("|&;>"):
+            if set(word) <= set("|&;>)"):
                 yield from _call(where, part)
                 part = []
             else:

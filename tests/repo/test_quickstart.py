@@ -113,7 +113,7 @@ def test_the_quickstart_leads_from_a_file_to_an_application_with_a_new_key(reade
 @pytest.mark.slow
 def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
     replaced = Secret(reader.stand.make_key("ci")).sha256()
-    _, add, _, push, status, *_ = blocks("applications.md")
+    _, status, _, add, _, push, *_ = blocks("applications.md")
     output = reader.paste((add + push + status).replace("HASH", replaced[:12]))
     assert reader.key_in("shop/loaded") == reader.keys["shop"]
     assert reader.stand.works((reader.home / "pushed").read_text())
@@ -123,7 +123,7 @@ def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
 @pytest.mark.slow
 def test_the_page_of_changes_changes_moves_renames_and_removes_an_application(reader):
     (add,) = blocks("applications.md", "Add another application")
-    change, remove_limit, restart, move, remove = blocks("changes.md")
+    change, remove_limit, restart, move, remove, _ = blocks("changes.md")
     config = reader.home / ".config/rotator/config.toml"
     reader.paste(add.splitlines(keepends=True)[0] + change)
     (shop,) = load(config).targets

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import tomllib
+from hashlib import sha256
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -64,3 +65,30 @@ def test_a_service_that_a_timer_restarts_never_fails(
                 lambda: machine.journal("billing.service", 10_000),
                 lambda: machine.run(*hook["call"]),
             )
+
+
+def test_vault_agent_s_unit_has_written_the_key_when_it_has_started(
+    tmp_path: Path, real_vault: VaultServer, vault_binary: Path
+) -> None:
+    sbin, home = tmp_path / "sbin", tmp_path / "home"
+    sbin.mkdir()
+    home.mkdir()
+    shutil.copy(vault_binary, sbin / "vault")
+    changes = {"https://vault.example.com:8200": real_vault.address, "/billing\\": "/billing-api\\"}
+    with (
+        rotating(home, real_vault) as stand,
+        Machine(tmp_path, {}, {sbin: "/usr/local/sbin"}, {}) as machine,
+    ):
+        let_in(real_vault, home)
+        machine.run("sh", "-c", "echo 'u billing -' | systemd-sysusers -; mkdir /etc/billing")
+        for name in ("role-id", "secret-id"):
+            machine.write(f"/etc/billing/{name}", (home / name).read_text())
+        machine.write("/etc/billing/vault-agent.hcl", with_ours("vault-agent-file.hcl", changes))
+        unit = "billing-agent.service"
+        machine.write(f"/etc/systemd/system/{unit}", with_ours(f"systemd/{unit}", {}))
+        machine.systemctl("enable", "--now", unit)
+        read = ("setpriv", "--reuid=billing", "cat", "/run/billing/openrouter.env")
+        key = machine.run(*read).stdout.strip().removeprefix("OPENROUTER_API_KEY=")
+        assert stand.sandbox.account.works(sha256(key.encode()).hexdigest())
+        machine.systemctl("stop", unit)
+        assert key in machine.run(*read).stdout
