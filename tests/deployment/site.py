@@ -43,6 +43,12 @@ claim_timeout = "2m"
 """
 
 
+def with_quick_retirement(config: str) -> str:
+    """Return a configuration that `init` wrote, with the settings of `_QUICK_RETIREMENT`."""
+    (grace,) = re.findall(r"(?m)^grace = .*\n", config)
+    return config.replace(grace, _QUICK_RETIREMENT)
+
+
 @dataclass(frozen=True, slots=True)
 class Site:
     """A real Vault, a simulated OpenRouter, an application, and a shell in a checkout.
@@ -56,6 +62,7 @@ class Site:
     sandbox: Sandbox
     vault: JsonClient
     application: ConsumerFleet
+    local_vault_url: str
 
     def served(self) -> str:
         """Return the key in the target's secret."""
@@ -75,9 +82,8 @@ class Site:
 
     def retire_quickly(self) -> None:
         """Edit `config.toml`, so that an old key is deleted about half a minute after a rotation."""
-        text = (self.shell.folder / "config.toml").read_text(encoding="utf-8")
-        (grace,) = re.findall(r"(?m)^grace = .*\n", text)
-        self.edit("config.toml", grace, _QUICK_RETIREMENT)
+        file = self.shell.folder / "config.toml"
+        file.write_text(with_quick_retirement(file.read_text(encoding="utf-8")), encoding="utf-8")
         # A test can then hold back a response while it acts on a busy machine.
         self.edit("config.toml", "[openrouter]\n", '[openrouter]\ntimeout = "30s"\n')
 
@@ -152,7 +158,7 @@ def open_site(node: Node, context: Path, home: Path) -> Iterator[Site]:
             timeout=WAIT_SECONDS,
         )
         vault = stack.enter_context(closing(JsonClient(local_url, {"X-Vault-Token": ROOT_TOKEN})))
-        yield Site(shell, sandbox, vault, stack.enter_context(application))
+        yield Site(shell, sandbox, vault, stack.enter_context(application), local_url)
 
 
 @contextmanager

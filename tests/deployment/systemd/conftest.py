@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import hvac
@@ -176,13 +178,12 @@ class SystemdHost:
         return parse_complete_lines(self.machine.read("/var/log/rotator/audit.jsonl").encode())
 
 
-@pytest.fixture(scope="session")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SystemdHost]:
-    """The machine after the guide has been followed."""
+@contextmanager
+def install_by_guide(folder: Path) -> Iterator[SystemdHost]:
+    """Yield a new machine with its own servers, after the guide has started the service."""
     for name in ("systemd-nspawn", "nsenter"):
         find_program(name)
     binary = find_program("vault")
-    folder = tmp_path_factory.mktemp("machine")
     sbin = folder / "sbin"
     sbin.mkdir()
     with VaultServer(binary) as vault, Sandbox(with_vault=False) as sandbox:
@@ -194,8 +195,15 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SystemdHost]
         with Machine(folder, binds, writable, environment) as machine:
             host = SystemdHost(machine, sandbox, vault)
             host.follow_guide()
-            host.allow_everything()
             yield host
+
+
+@pytest.fixture(scope="session")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SystemdHost]:
+    """The machine after the guide has been followed."""
+    with install_by_guide(tmp_path_factory.mktemp("machine")) as host:
+        host.allow_everything()
+        yield host
 
 
 @pytest.fixture
