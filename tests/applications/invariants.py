@@ -21,7 +21,7 @@ from tests.applications.model import (
     Target,
     read_active_key,
 )
-from tests.support.engine.incidents import CUT_OFF, LIMIT_LOWERED, classify_incident
+from tests.support.engine.incidents import CUT_OFF, classify_incident
 
 DEADLINE = timedelta(days=4 + 7)
 """The grace period that `add` writes, and the default drain deadline."""
@@ -179,14 +179,8 @@ class Checker:
                 continue
             kind = classify_incident(event["detail"])
             is_leak = kind == CUT_OFF and event["key_hash"] in self._leaked
-            if kind and not is_leak and not self._is_first_limit_of_pasted_key(event):
+            if kind and not is_leak:
                 self._report("no reset or routine rotation is an incident", str(event))
-
-    def _is_first_limit_of_pasted_key(self, event: dict) -> bool:
-        """A key from the console has no limit, so it can overspend before the next run."""
-        names = {key["hash"]: key["name"] for key in self._machine.account.all_keys()}
-        is_first_limit = f"{LIMIT_LOWERED} from unlimited" in event["detail"]
-        return is_first_limit and names[event["key_hash"]] == "console"
 
     def _list_keys(self, target: Target) -> set[str]:
         return {self._served[target.secret], *self._old_keys.get(target.secret, ())}

@@ -1,25 +1,17 @@
-"""Recognizes that enforcing the configured limit stops or restarts a key's spending.
+"""Recognizes that correcting a limit which rotator did not set stops or restarts a key's spending.
 
-A limit from OpenRouter's console looks the same as one from an earlier configuration, so the
-messages never say who set it. They name no customer or key, so that the incidents of a changed plan
-share one notification.
+The messages name no customer or key, so that similar incidents share one notification.
 """
 
 from __future__ import annotations
 
-from math import inf
-
 from rotator.core.formatting import format_limit
 from rotator.core.keys.model import IssuedKey, KeyLimit
+from rotator.core.ledger.expected_limits import get_expected_limit, has_unexpected_limit
 from rotator.core.model.actions import Finding, SetKeyLimit
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.limits import (
-    Budget,
-    count_against_limit,
-    floor_to_cents,
-    get_enforced_budget,
-)
+from rotator.core.spending.limits import count_against_limit, get_enforced_budget, plan_limits
 from rotator.core.spending.thresholds import advise_higher_limit
 
 _CONSOLE_NOTE = "A change in OpenRouter's console does not last."
@@ -29,33 +21,55 @@ def check_restored_limit(snapshot: Snapshot, action: SetKeyLimit) -> Finding | N
     """Return the incident to report once the limit is set, or None if the change is routine."""
     key = snapshot.find_key(action.key)
     budget = get_enforced_budget(snapshot)
-    if key is None or budget is None:
+    if key is None or budget is None or not has_unexpected_limit(snapshot.ledger, key):
         return None
-    before = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+    before = _get_own_limit(key)
+    could_spend = _allows_spending(before, key) and not key.is_limit_exhausted
+    if could_spend == _allows_spending(action.limit, key):
+        return None
     is_served = snapshot.ledger.find_retiring_key(key.hash) is None
-    was_higher = (inf if key.limit is None else key.limit) > budget.limit_amount
-    if is_served and was_higher and budget.is_exhausted() and not key.is_limit_exhausted:
+    limit = f"{'the served' if is_served else 'an old'} key's limit from {_format(before)}"
+    if could_spend:
         detail = (
-            f"rotator lowered the served key's limit from {_format(before)} to enforce the "
-            f"configured {_format(budget.limit)}, which is spent, so paid requests are rejected. "
-            f"{_CONSOLE_NOTE} {advise_higher_limit(snapshot)}"
+            f"rotator lowered {limit} to enforce the configured {_format(budget.limit)}, which is "
+            f"spent, so paid requests are rejected. {_CONSOLE_NOTE} {advise_higher_limit(snapshot)}"
         )
-        return Finding(Reason.LIMIT_DIFFERS, detail, key.hash)
-    if key.limit == 0 and action.limit.amount != 0 and _has_spent_a_cent(key, before, budget):
+    else:
         detail = (
-            f"rotator raised {'the served' if is_served else 'an old'} key's limit from $0 to "
-            f"{_format(action.limit)} to match the configuration, so the key can spend again. "
-            f"{_CONSOLE_NOTE} To stop the key, {_advise_stop(snapshot, is_served=is_served)}."
+            f"rotator raised {limit} to {_format(action.limit)} to match the configuration, so the "
+            f"key can spend again. {_CONSOLE_NOTE} To stop the key, "
+            f"{_advise_stop(snapshot, is_served=is_served)}."
         )
-        return Finding(Reason.LIMIT_DIFFERS, detail, key.hash)
-    return None
+    return Finding(Reason.LIMIT_DIFFERS, detail, key.hash)
 
 
-def _has_spent_a_cent(key: IssuedKey, own_limit: KeyLimit, budget: Budget) -> bool:
-    """Return whether the key has spent too much for an exhausted budget to explain a limit of 0."""
-    # The budget ignores outdated figures after a reset, but a new plan may have changed its period.
-    amounts = (budget.spent_by_key.get(key.hash), count_against_limit(own_limit, key))
-    return all(floor_to_cents(amount or 0.0) for amount in amounts)
+def find_unrecorded_limits(snapshot: Snapshot) -> dict[str, KeyLimit]:
+    """Return the limits that keys have and that rotator accepts, if the ledger expects others.
+
+    That happens after a crash, after a write by 0.12.0, and while no limit is enforced on a key.
+    """
+    ledger = snapshot.observed_ledger.ledger
+    if ledger is None or not snapshot.target.is_configured or snapshot.request is not None:
+        return {}
+    keys = (snapshot.find_key(key.hash) for key in ledger.list_tracked_keys())
+    limits = {
+        key.hash: _get_own_limit(key)
+        for key in keys
+        if key is not None and key.limits_known and not key.disabled
+        if not ((expected := get_expected_limit(ledger, key.hash)) and expected.matches_key(key))
+    }
+    # `plan_limits` also plans nothing without all keys, or after a failure to set a limit.
+    if not limits or ledger.failure is not None or not snapshot.are_all_keys_observed():
+        return {}
+    return limits if plan_limits(snapshot) is None else {}
+
+
+def _get_own_limit(key: IssuedKey) -> KeyLimit:
+    return KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+
+
+def _allows_spending(limit: KeyLimit, key: IssuedKey) -> bool:
+    return limit.amount is None or (count_against_limit(limit, key) or 0.0) < limit.amount
 
 
 def _advise_stop(snapshot: Snapshot, *, is_served: bool) -> str:

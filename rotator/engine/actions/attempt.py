@@ -33,6 +33,7 @@ from rotator.core.ledger.edits import (
     ReleaseClaim,
     TakeOverClaim,
 )
+from rotator.core.ledger.expected_limits import prune_expected_limits
 from rotator.core.ledger.model import (
     Claim,
     FailureRecord,
@@ -546,6 +547,7 @@ class ActionAttempt:
             key_hash=self.candidate_key.hash if self.candidate_key is not None else None,
         )
         ledger = replace(ledger, claim=self._preserve_claim_age(ledger.claim))
+        ledger = prune_expected_limits(ledger)
         if target.is_configured:
             # Stored so that old keys keep their waiting periods if the target is removed from the
             # configuration.

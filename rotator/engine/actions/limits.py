@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from rotator.core.formatting import format_exact_money, format_money
+from rotator.core.keys.model import KeyLimit
 from rotator.core.ledger.edits import MarkLostLimitReported, RecordByokWarning, RecordLimitWarning
+from rotator.core.ledger.expected_limits import RecordExpectedLimits
 from rotator.core.model.actions import SetKeyLimit
 from rotator.core.planner.lost_limit import describe_lost_limit
 from rotator.core.reasons import Reason
 from rotator.core.spending.thresholds import describe_warning, get_warned_limit
+from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, acquire_write_permit
-from rotator.engine.context import log
+from rotator.engine.context import Context, log
+from rotator.engine.observation.observe import Observation, observe
 from rotator.engine.storage.audit import append_audit_event, audit_attention, run_audited
-from rotator.errors import RejectedError, ServiceError
+from rotator.errors import RejectedError, RotatorError, ServiceError
 from rotator.events import KeyLimitSet, Phase, Result, TargetByokSpending, TargetSpending
 
 _RETRY_AFTER_REJECTION_SECONDS = 3600.0
@@ -64,6 +70,34 @@ def set_key_limit(attempt: ActionAttempt, action: SetKeyLimit) -> None:
         raise ActionFailedError(Reason.LIMIT_NOT_SET, str(error), retry_after=retry_after) from None
     now = attempt.context.clock.monotonic()
     attempt.context.fleet.limit_history.record_write(action.key, limit, now)
+
+
+def record_expected_limits(
+    context: Context,
+    target: Target,
+    limits: Mapping[str, KeyLimit],
+    observation: Observation | None = None,
+) -> None:
+    """Store limits that rotator has set or accepts. A later reconcile repairs a failure.
+
+    Args:
+        observation: the target's latest observation, which saves a read unless it is outdated.
+    """
+    for known in (observation, None) if limits else ():
+        try:
+            attempt = ActionAttempt.start(
+                context, known or observe(context, target), Reason.LIMIT_DIFFERS
+            )
+            ledger = attempt.observed_ledger.ledger
+            if ledger is not None and ledger.claim is None:
+                with context.fleet.shutdown.track_change():
+                    attempt.edit_ledger(RecordExpectedLimits(limits))
+        except ActionFailedError:
+            continue  # another process has written the ledger
+        except RotatorError as error:
+            fields = {"target": target.name}
+            log.info("failed to record a key's limit, will retry: %s", error, extra=fields)
+        return
 
 
 def _is_limit_contested(attempt: ActionAttempt, action: SetKeyLimit) -> bool:

@@ -1,6 +1,6 @@
 """The phrases of the incidents that no reset, top-up or routine rotation may cause."""
 
-LIMIT_LOWERED = "rotator lowered the served key's limit"
+LIMIT_LOWERED = "to enforce the configured"
 LIMIT_RAISED = "so the key can spend again"
 CUT_OFF = "If that was your application"
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from rotator.errors import (
     CheckAndSetConflictError,
+    MissingMountError,
     RejectedError,
     ServiceError,
     TooLargeError,
@@ -73,6 +74,6 @@ NOTHING_HAPPENED: dict[str, tuple[Reply, type[ServiceError]]] = {
         TransientError,
     ),
     "a method not allowed": (errors(405), RejectedError),
-    "no mount": (errors(404, NO_ROUTE), RejectedError),
+    "no mount": (errors(404, NO_ROUTE), MissingMountError),
     "too many": (errors(429, "rate limit quota exceeded", retry_after="7"), TransientError),
 }

@@ -26,7 +26,6 @@ from rotator.engine.reconcile import reconcile
 from rotator.engine.resync import resync
 from rotator.engine.storage.usage_reports import load_usage, read_period_usage
 from rotator.engine.usage import collect_current_usage
-from rotator.events import Phase
 from rotator.sandbox.openrouter import key_hash
 from rotator.secret import Secret
 from rotator.services.account import spend as spend_service
@@ -36,7 +35,7 @@ from rotator.services.remove import workflow
 from rotator.services.remove.keys import decide_keys
 from rotator.services.remove.plan import TargetRemoval
 from tests.support.engine.harness import FIELD, POLICY, operation, target
-from tests.support.engine.incidents import CUT_OFF, LIMIT_LOWERED, classify_incident
+from tests.support.engine.incidents import CUT_OFF, classify_incident
 from tests.unit.engine.customers.payment_shop import DAY, PRICES, Customer, PaymentShop
 
 LIMIT = PRICES["free"]
@@ -304,18 +303,12 @@ class AuditedShop(PaymentShop):
     # --- the audit
 
     def audit_incidents(self):
-        """Only a leak, or the first limit that rotator gives an adopted key, may stop spending."""
+        """Only a leak may cause an incident, because nobody changes a limit in the console."""
         trail = self.year.harness.trail
-        adopted = {owner.keys[0] for owner in self.owners}
-        limit_writes = Counter()
         for at, event in trail.lines:
-            key = event.key_hash
-            if event.name == "key.limit" and event.phase is Phase.INTENT:
-                limit_writes[key] += 1
-            elif event.name == "target.attention" and (kind := classify_incident(event.detail)):
-                is_first_limit = kind == LIMIT_LOWERED and key in adopted and limit_writes[key] == 1
-                is_leak = kind == CUT_OFF and key in self.leaked_keys
-                assert is_first_limit or is_leak, f"false incident at {at}: {event}"
+            if event.name == "target.attention" and (kind := classify_incident(event.detail)):
+                is_leak = kind == CUT_OFF and event.key_hash in self.leaked_keys
+                assert is_leak, f"false incident at {at}: {event}"
 
     def audit_reports(self, listing):
         now = self.year.now
