@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from rotator.core.formatting import format_timestamp
 from rotator.core.keys.model import KeyLimit, find_invalid_reason
@@ -55,6 +55,9 @@ from rotator.core.spending.limits import build_configured_budget, build_served_k
 from rotator.core.spending.thresholds import check_limit_exhausted, check_nearly_spent
 from rotator.core.target import AccessState, Target
 
+_POLL_DELAY = timedelta(minutes=5)
+"""For how long after a rotation an application that polls for its key may use the old one."""
+
 HIDDEN_FAILURE_REASONS = frozenset({Reason.CONFLICT, Reason.STOPPING, Reason.CLAIMED})
 """Failures that only postpone a target's work, and so are not shown."""
 
@@ -72,7 +75,8 @@ class RetiringKeyStatus:
         key: its ledger record, with the latest observed use.
         progress: its stage, and when its next step is due.
         grace_ends_at: when its grace period ends or ended.
-        is_in_use: whether it was used after its replacement, and within `quiet_for`.
+        is_in_use: whether it was used over `_POLL_DELAY` after its replacement, and within
+            `quiet_for`.
         awaits_successor: whether it counts as unused, but stays enabled until a newer key spends.
     """
 
@@ -424,7 +428,11 @@ def _build_retiring_status(snapshot: Snapshot, entry: RetiringKey) -> RetiringKe
         updated = apply_reading(entry, key, policy, snapshot.latest_now)
         entry = replace(entry, last_used_at=updated.last_used_at)
     used_at = entry.last_used_at if entry.disabled_at is None else None
-    is_in_use = used_at and is_use_after(used_at, entry.since) and now - used_at < policy.quiet_for
+    is_in_use = (
+        used_at
+        and is_use_after(used_at, entry.since + _POLL_DELAY)
+        and now - used_at < policy.quiet_for
+    )
     awaits_successor = (
         is_idle
         and snapshot.is_key_valid(entry.hash)

@@ -15,6 +15,7 @@ from rotator.core.model.actions import Action, DisableOldKey, Finding, UpdateLed
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.drain_activity import is_use_after
 from rotator.core.rules.spending_readings import apply_reading
 from rotator.core.rules.switching import (
     LATE_USE_REPORTED_FOR,
@@ -56,6 +57,11 @@ def check_cut_off(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
     """Return the incident for a key that was disabled in use, unless a newer key has spent."""
     newer = (snapshot.find_key(key.hash) or key for key in list_newer_old_keys(snapshot, entry))
     if was_newer_key_used(snapshot, entry) or any(key.usage for key in newer):
+        return None
+    # This is too weak for the drain, because rotator's own test of a key may move its last use.
+    served = snapshot.find_served_key()
+    used_at = served.last_used_at if served is not None and served.usage else None
+    if used_at and entry.last_used_at and is_use_after(used_at, entry.last_used_at):
         return None
     detail = (
         f"The old key {short_hash(entry.hash)} was disabled. The key was last used at "

@@ -68,6 +68,25 @@ def test_there_is_no_incident_if_a_newer_key_has_spent(app, command):
     assert WARNING not in app.run(*command)
 
 
+@pytest.mark.parametrize("has_switched", [True, False])
+def test_after_a_rollback_there_is_no_incident_if_the_served_key_was_used_last(app, has_switched):
+    app.configure(app.hook("restart"))
+    app.use(app.first)
+    app.run("rotate", NAME)
+    withdrawn = app.key()
+    app.run("rollback", NAME)
+    for key in (withdrawn, app.first) if has_switched else (app.first, withdrawn):
+        app.stand.times.shift += timedelta(hours=2)
+        app.use(key)
+    assert (WARNING in app.run(*RETIRE)) is not has_switched
+
+
+@pytest.mark.parametrize(("minutes", "must_reload"), [(4, False), (6, True)])
+def test_status_ignores_the_use_of_an_old_key_until_the_next_poll(app, minutes, must_reload):
+    use_old_key(app, hours=minutes / 60)
+    assert ("must reload" in app.run("status", NAME, code=None)) is must_reload
+
+
 @pytest.mark.parametrize(("used_after", "idle_for"), [(0.01, 2), (2, 25)])
 def test_there_is_no_incident_unless_the_use_was_late_and_recent(app, used_after, idle_for):
     use_old_key(app, hours=used_after)

@@ -47,7 +47,7 @@ def test_use_of_an_old_key_is_reported_during_the_grace_period(
     assert old is not None
     stand.call("rotate", "billing-api")
     assert "an application still uses it" not in stand.call("status", "billing-api").stdout
-    stand.times.shift = timedelta(minutes=1)
+    stand.times.shift = timedelta(minutes=6)  # later than an application's next poll
     stand.sandbox.account.spend(old, 0.01)
     assert "an application still uses it" in stand.call("status", "billing-api").stdout
 
