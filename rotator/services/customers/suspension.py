@@ -345,9 +345,11 @@ def _scheduled_reactivations(current: Customer | None, now: datetime) -> tuple[d
 def _suspended_state(current: Customer | None, now: datetime) -> Mapping[str, str]:
     """Return the state to write: suspended until the customer's scheduled end, if there is one.
 
-    A scheduled reactivation is dropped, because it would lift the suspension. `current` is None for
-    a customer who is not in the roster.
+    A scheduled reactivation is dropped, because it would lift the suspension. A past end stays, so
+    that `resume` can warn about it. `current` is None for a customer who is not in the roster.
     """
+    if current is not None and current.access is AccessState.ENDED:
+        return {"state": str(AccessState.ENDED)}
     schedules = current.schedules if current is not None else {}
     return {"state": state_until_scheduled_end(AccessState.SUSPENDED, schedules, now)}
 

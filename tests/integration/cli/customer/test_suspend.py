@@ -222,6 +222,20 @@ def test_status_and_check_say_what_they_skip_in_a_large_group(
     assert "pasted" not in customers.call("status", "--all").stdout
 
 
+def test_a_suspension_keeps_a_past_end_and_still_locks(customers):
+    patch(customers, acme={"state": "active until 2020-01-07 then ended"})
+    run(customers, "run", "--once")
+    run(customers, "customer", "suspend", "acme", "--lock")
+    assert customers.sandbox.vault.read("customers")["data"]["acme"]["state"] == "ended"
+    assert "reopened the access of acme" in run(customers, "customer", "resume", "acme")
+
+    run(customers, "customer", "end", "acme")
+    run(customers, "customer", "suspend", "acme", "--lock")
+    patch(customers, acme={"state": "active"})
+    run(customers, "run", "--once", code=None)
+    assert keys_disabled(customers, "acme") == [True]
+
+
 @pytest.mark.table
 @pytest.mark.parametrize("options", [(), ("--json",)])
 def test_lifting_a_lock_says_that_it_reopens_an_ended_customer(customers, options):
