@@ -494,11 +494,14 @@ class VaultClient:
             return None
         return datetime.fromisoformat(str(data.get("creation_time"))), expires_at
 
-    def capabilities(self, paths: Iterable[str]) -> dict[str, frozenset[str]] | None:
+    def capabilities(
+        self, paths: Iterable[str], *, keeps_token: bool = False
+    ) -> dict[str, frozenset[str]] | None:
         """Look up the capabilities of rotator's token on the given paths.
 
         Args:
             paths: API paths as written in a policy (`MountedPath.data`, `MountedPath.metadata`).
+            keeps_token: as for `call`.
 
         Returns:
             The capabilities for each path, such as ``read`` or ``update``, where ``root`` means all
@@ -513,6 +516,7 @@ class VaultClient:
                 CAPABILITY_LOOKUP_OPERATION,
                 lambda adapter: SystemBackend(adapter).get_capabilities(path_list),
                 needs="update on sys/capabilities-self",
+                keeps_token=keeps_token,
             ).data
         except RejectedError as error:
             if error.status == 403:

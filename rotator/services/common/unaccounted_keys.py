@@ -91,7 +91,7 @@ def warn_about_keys_in_other_fields(
 
 
 def select_readable_targets(runtime: Runtime, targets: Sequence[Target]) -> Sequence[Target]:
-    """Return the targets, except those whose secret Vault says that the token may not read.
+    """Return the targets whose secret Vault says that the token may read.
 
     A monitoring token's denied read would cause a new login, and an error in Vault's audit log.
     """
@@ -99,9 +99,9 @@ def select_readable_targets(runtime: Runtime, targets: Sequence[Target]) -> Sequ
         return targets
     with suppress(ServiceError):
         paths = {target.name: backend.vault.locate(target.secret.path).data for target in targets}
-        if (granted := backend.vault.capabilities(paths.values())) is not None:
+        if (granted := backend.vault.capabilities(paths.values(), keeps_token=True)) is not None:
             return [target for target in targets if granted[paths[target.name]] & {"read", "root"}]
-    return targets
+    return ()
 
 
 def _list_and_search(

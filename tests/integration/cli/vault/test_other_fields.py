@@ -158,14 +158,27 @@ def test_a_token_that_may_not_read_values_gets_no_complaint(stand):
 
 
 @pytest.mark.parametrize("status", [403, 500])
-def test_the_secret_is_searched_if_the_capabilities_are_unknown(stand, status, instant_sleep):
+def test_the_secret_is_not_read_if_the_capabilities_are_unknown(stand, status, instant_sleep):
     put_in_other_field(stand)
     succeed(stand, "run", "--once")
     faults = stand.sandbox.faults
     faults.add(Fault(kind=FaultKind.ERROR, status=status, path="*/capabilities-self", count=None))
-    assert NOTE in succeed(stand, *STATUS)
-    faults.add(Fault(kind=FaultKind.ERROR, status=403, path=f"*/data/{PATH}", count=None))
+    stand.sandbox.calls.reset()
     assert "unaccounted" not in succeed(stand, *STATUS).lower()
+    assert not stand.sandbox.calls.count("vault", path=f"*/data/{PATH}")
+
+
+def test_a_denied_lookup_of_capabilities_causes_no_second_login(stand, instant_sleep):
+    succeed(stand, "run", "--once")
+    role_id, secret_id = stand.sandbox.vault.add_approle(("root",))
+    auth = (
+        'auth = { method = "approle", role_id = { env = "ROLE" }, secret_id = { env = "SECRET" } }'
+    )
+    stand.path.write_text(re.sub(r"(?m)^auth = .*", auth, stand.path.read_text()))
+    denial = Fault(kind=FaultKind.ERROR, status=403, path="*/capabilities-self", count=None)
+    stand.sandbox.faults.add(denial)
+    succeed(stand, *STATUS, ROLE=role_id, SECRET=secret_id)
+    assert stand.sandbox.calls.count("vault", path="*/login") == 1
 
 
 @pytest.mark.parametrize("has_moved", [False, True])
