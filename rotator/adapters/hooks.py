@@ -284,6 +284,8 @@ class Hook:
         if exit_code != 0:
             timed_out = f"timed out after {self.timeout:.0f} s"
             cause = timed_out if exit_code is None else f"exit code {exit_code}"
+            if exit_code is not None and exit_code < 0:
+                cause = f"killed by signal {-exit_code}"
             raise CommandFailedError(name, cause, _summarize_output(output, key))
         return _UNREAD_INPUT if is_key_unread else ""
 

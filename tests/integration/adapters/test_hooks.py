@@ -207,6 +207,11 @@ def test_a_background_process_that_a_command_starts_does_not_block_the_hook() ->
     os.kill(int(str(caught.value).split()[-1]), signal.SIGKILL)
 
 
+def test_a_command_that_a_signal_ends_is_reported_with_that_signal() -> None:
+    with pytest.raises(TransientError, match=r"killed by signal 9$"):
+        hook("sh", "-c", "kill -KILL $$").run(FACTS)
+
+
 def test_patterns_choose_the_targets() -> None:
     hooks = ConfiguredHooks((hook("true", targets=("billing", "customers/*")),))
     for name, chosen in (("billing", True), ("customers/acme", True), ("search", False)):
