@@ -33,8 +33,11 @@ groups:
           description: Rotations may be late, and other alerts may not fire, because each restart resets their delays.
           runbook_url: docs/runbook.md#rotatorcrashlooping
       - alert: RotatorDeadLoop
+        # A heartbeat that still advances only looks old because the daemon's clock is behind.
         expr: |
-          (rotator_heartbeat_timestamp_seconds > 0 and time() - rotator_heartbeat_timestamp_seconds > 180)
+          ((rotator_heartbeat_timestamp_seconds > 0 and time() - rotator_heartbeat_timestamp_seconds > 180)
+            unless (max_over_time(rotator_heartbeat_timestamp_seconds[2m])
+              - min_over_time(rotator_heartbeat_timestamp_seconds[2m]) > 1))
             or (rotator_workers_wedged > 0)
         for: 2m
         labels: {severity: critical}
@@ -58,6 +61,14 @@ groups:
           summary: rotator on {{ $labels.instance }} cannot use its store
           description: No key is rotated, and no customer is added or suspended, until Vault or the embedded store is available. Served keys keep working.
           runbook_url: docs/runbook.md#rotatorstoreunavailable
+      - alert: RotatorOpenRouterUnreachable
+        expr: rotator_openrouter_unreachable == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: rotator on {{ $labels.instance }} cannot reach OpenRouter
+          description: No key is rotated or revoked, and no limit is changed, until OpenRouter's API responds.
+          runbook_url: docs/runbook.md#rotatoropenrouterunreachable
       - alert: RotatorVaultCredentialExpiring
         # The count includes an expiring management key, which has its own alert.
         expr: |

@@ -7,7 +7,6 @@ again.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from datetime import datetime
 
 from rotator.core.formatting import capitalize_first, short_hash
 from rotator.core.model.account_problems import AccountReport
@@ -73,7 +72,7 @@ def collect_alerts(
         # Under the subject above, a 0.10.0 replica would resolve these alerts at every heartbeat.
         f"{GLOBAL_SUBJECT_PREFIX}unreadable customers": AlertSet(now, unreadable),
         STORE_SUBJECT: AlertSet(now, resolved_message=recovery),
-        f"{GLOBAL_SUBJECT_PREFIX}question": AlertSet(now),  # answered, or we would not be running
+        _name_question_subject(context): AlertSet(now),  # answered, or we would not be running
         **collect_audit_alerts(context),
         **collect_incident_alerts(context),
         **account.build_alerts(),
@@ -269,11 +268,12 @@ def build_reload_alerts(
     }
 
 
-def operator_action_alerts(question: str, now: datetime) -> dict[str, AlertSet]:
+def operator_action_alerts(context: Context, question: str) -> dict[str, AlertSet]:
     """Return the alert, by subject, for a question that an operator must answer."""
     text = f"No key is changed until you answer this: {question}"
-    return {
-        f"{GLOBAL_SUBJECT_PREFIX}question": AlertSet(
-            now, {"asked": text}, legacy_names={"asked": question}
-        )
-    }
+    return {_name_question_subject(context): AlertSet(context.clock.now(), {"asked": text})}
+
+
+def _name_question_subject(context: Context) -> str:
+    """Each instance has its own subject, or a healthy daemon would resolve a stray's question."""
+    return f"{GLOBAL_SUBJECT_PREFIX}question {context.identity.instance}"

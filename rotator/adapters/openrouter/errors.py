@@ -129,8 +129,11 @@ class RequestContext:
 
 
 def is_from_openrouter(result: RequestResult) -> bool:
-    """Return whether OpenRouter itself has responded. A proxy's error page does not count."""
-    return result.error is not None or (result.status is not None and result.status < 300)
+    """Return whether OpenRouter itself has responded. A web page does not count, whatever its status."""
+    if isinstance(result, NoResponse):
+        return False
+    may_be_json = result.body is not None or not result.is_complete
+    return result.error is not None or (result.status < 300 and may_be_json)
 
 
 def is_known_no_op(result: RequestResult) -> bool:
@@ -234,6 +237,8 @@ def management_key_error(
     detail = f"the management key is rejected: {cause}"
     step = f"store it in {context.key_source}" if context.key_source else "replace the current one"
     advice = f"create a new management key at {MANAGEMENT_KEYS_URL}, and {step}"
+    if status == 401:
+        advice += ". An outage of OpenRouter can look the same, and rotator then resumes by itself"
     return UnauthorizedError(SERVICE, context.operation, detail, advice, status=status)
 
 

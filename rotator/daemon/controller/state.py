@@ -287,6 +287,8 @@ def find_own_problems(state: DaemonState, audit_error: str | None) -> dict[OwnPr
         OwnProblemKind.AUDIT_UNWRITABLE: audit_error,
         OwnProblemKind.CONFIG_NOT_IN_FORCE: state.reload_error,
     }
+    if state.context is not None and state.context.fleet.reachability.is_unreachable():
+        causes[OwnProblemKind.OPENROUTER_UNREACHABLE] = "Requests get no response from its API"
     if state.has_undelivered_alerts:
         causes[OwnProblemKind.NOTIFICATIONS_UNDELIVERED] = "A notification reached no destination"
     return {kind: cause for kind, cause in causes.items() if cause is not None}

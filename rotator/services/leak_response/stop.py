@@ -78,7 +78,7 @@ def make_permanent(scope: LeakScope, key: IdentifiedKey, result: StopResult) -> 
             audit_command(scope.context, "leaked", None, current_operator(), key=key.issued.hash)
         keep_disabled(scope.context, key.issued.hash)
     except ServiceError as error:
-        detail = f"The key is disabled, but may be enabled when its limit resets: {error}."
+        detail = f"The key is disabled, but may be enabled when its limit resets: {str(error).rstrip('.')}."
         return replace(
             result,
             stopped=False,
@@ -135,9 +135,8 @@ class KeyStopper:
             try:
                 return self._execute(strategy)
             except ServiceError as error:
-                return StopResult(
-                    stopped=False, detail=f"It may still work: {error}. {MANUAL_DELETE_ADVICE}"
-                )
+                detail = f"It may still work: {str(error).rstrip('.')}. {MANUAL_DELETE_ADVICE}"
+                return StopResult(stopped=False, detail=detail)
 
     def _warn_about_files(self) -> None:
         """Warn that a file from which the key may have leaked is about to get its replacement."""

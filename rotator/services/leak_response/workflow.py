@@ -278,7 +278,7 @@ def _describe_failed_lookup(label: str, error: ServiceError) -> UnresolvedCandid
     """Return the "not checked" result for a candidate whose lookup failed, with the next step."""
     if isinstance(error, UnauthorizedError):
         next_step = f"Pass a working management key with `--key-file FILE`, or delete the key at {CONSOLE_KEYS_URL}."
-        detail = f"{error.summary}. {next_step}"
+        detail = f"{error.summary.rstrip('.')}. {next_step}"
         return UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, detail, unauthorized=True)
     detail = f"{str(error).rstrip('.')}. {MANUAL_DELETE_ADVICE}"
     return UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, detail)

@@ -120,6 +120,15 @@ def dead_webhook(site, stand, fixture):
     run(stand, "notify", "test")
 
 
+def login_page_of_a_proxy(site, stand, fixture):
+    site.step = timedelta(minutes=5)
+    yield
+    stand.sandbox.faults.add(Fault(kind=FaultKind.HTML, api="openrouter", status=200, count=None))
+    site.advance(HOUR / 2)
+    yield "not in the documented format"
+    stand.sandbox.faults.clear()
+
+
 def lost_audit_directory(site, stand, fixture):
     add_destination(fixture)
     directory = stand.folder / "trail"
@@ -216,6 +225,7 @@ def released_failure(site, stand, fixture):
 INCIDENTS = [
     ("RotatorInstallationMissing", stopped_daemon),
     ("RotatorCrashLooping", restarts),
+    ("RotatorOpenRouterUnreachable", login_page_of_a_proxy),
     ("RotatorVaultCredentialExpiring", expiring_secret_id),
     ("RotatorManagementKeyExpiring", expiring_management_key),
     ("RotatorAuditFailing", lost_audit_directory),

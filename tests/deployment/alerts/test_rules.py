@@ -23,6 +23,7 @@ LABELS = {"job": "rotator", "instance": "a"}
 TARGET = {**LABELS, "target": "billing-api"}
 PRODUCTION = {"job": "rotator", "namespace": "production"}
 PRODUCTION_POD = 'rotator_build_info{job="rotator",namespace="production",instance="old"}'
+HEARTBEAT = f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}"
 UP = {f'rotator_build_info{{version="1",{INSTANCE}}}': "1x6000"}
 
 
@@ -78,6 +79,9 @@ CASES = [
         15, 14, {**LABELS, "kind": "notifications_undelivered"},
     ),
     Case("RotatorDeadLoop", {f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}": flat(60)}, 8, 5),
+    # The metric is computed from two clocks at each scrape, so it varies after the heartbeat stops.
+    Case("RotatorDeadLoop", {HEARTBEAT: "60.000002 59.999997 60.000011 " * 4}, 8, 5),
+    Case("RotatorOpenRouterUnreachable", {f"rotator_openrouter_unreachable{{{INSTANCE}}}": "0x9 1x60"}, 25, 24),
     Case("RotatorDeadLoop", {f"rotator_workers_wedged{{{INSTANCE}}}": "0x10 1x6000"}, 14, 12),
     Case(
         "RotatorStoreUnavailable",
@@ -274,6 +278,19 @@ def test_no_alert_fires_when_nothing_is_wrong(name: str, tmp_path: Path) -> None
         run_promtool(find_program("promtool"), tmp_path, [test_of({**UP, **QUIET[name]}, checks)])
         == ""
     )
+
+
+def test_a_daemon_whose_clock_is_behind_is_not_stuck_until_its_heartbeat_stops(tmp_path):
+    ten_minutes_behind = {HEARTBEAT: "_x20 600+60x20 1800x20"}
+    rule = rules()["RotatorDeadLoop"]
+    case = Case("RotatorDeadLoop", {}, 44, None)
+    stuck = {
+        "exp_labels": {**LABELS, **rule["labels"]},
+        "exp_annotations": expected_annotations(rule, case),
+    }
+    checks = [check(case.alert, minute, []) for minute in range(41)]
+    tests = [test_of(ten_minutes_behind, [*checks, check(case.alert, case.fires, [stuck])])]
+    assert run_promtool(find_program("promtool"), tmp_path, tests) == ""
 
 
 def test_no_installation_is_missing_if_its_pod_was_replaced_or_all_are_absent(tmp_path):

@@ -448,6 +448,17 @@ def test_a_required_operator_decision_is_notified_once(stand: Stand, receiver: R
     assert "`rotator adopt --all`" in message["message"]
 
 
+def test_a_stray_run_asks_once_although_the_installation_keeps_running(stand, receiver):
+    stand.environment["RECEIVER"] = receiver.url
+    healthy = stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n').read_text()
+    stray = healthy.replace('instance = "test"', 'instance = "staging"')
+    for text, code in [(healthy, 0), (stray, 3)] * 3:
+        stand.path.write_text(text)
+        assert stand.call("run", "--once").exit_code == code
+    (message,) = receiver.messages
+    assert "staging" in message["message"]
+
+
 def test_cron_and_a_daemon_together_notify_only_once(stand: Stand, receiver: Receiver) -> None:
     stand.environment["RECEIVER"] = receiver.url
     stand.write(["billing"], more='[notify]\nto = [{ env = "RECEIVER" }]\n')

@@ -25,6 +25,7 @@ THERE = {metric.name for metric in METRIC_DEFINITIONS} | {
 }
 
 OWN_METRICS = {
+    OwnProblemKind.OPENROUTER_UNREACHABLE: "rotator_openrouter_unreachable",
     OwnProblemKind.AUDIT_UNWRITABLE: "rotator_audit_failing",
     OwnProblemKind.CONFIG_NOT_IN_FORCE: "rotator_config_reload_failing",
     ProblemKind.MANAGEMENT_KEY_REJECTED: "rotator_management_key_refused",

@@ -14,7 +14,7 @@ from rotator.core.model.own_problems import OwnProblemKind
 from rotator.daemon.controller.state import Outage
 from rotator.web.app import WebApp, WebRequest
 from tests.support.fakes.clock import FakeClock
-from tests.support.samples.builders import NOW
+from tests.support.samples.builders import MINUTE, NOW
 from tests.support.samples.fleets import fleet, sample_recorder
 from tests.support.samples.spending import spending_state
 
@@ -48,7 +48,19 @@ def view(**overrides):
     return counts, html.unescape(page), state.summary()
 
 
-@pytest.mark.parametrize("kind", OwnProblemKind)
+def test_an_unreachable_openrouter_is_in_every_view_and_is_the_headline():
+    context = fleet(0).state(FakeClock(NOW)).context
+    for minutes in (0, 1):
+        context.fleet.reachability.record_call(NOW + minutes * MINUTE, has_response=False)
+    counts, page, status = view(context=context)
+    assert counts == {"OPENROUTER_UNREACHABLE": 1}
+    assert re.search(r"(?s)<h1[^>]*>(?:(?!</h1>).)*OpenRouter is unreachable", page)
+    assert "OpenRouter is unreachable" in status
+
+
+@pytest.mark.parametrize(
+    "kind", [kind for kind in OwnProblemKind if kind is not OwnProblemKind.OPENROUTER_UNREACHABLE]
+)
 def test_each_of_rotators_own_problems_is_in_every_view(kind):
     for state, expected_status in ROWS[kind]:
         counts, page, status = view(**state)
