@@ -36,10 +36,11 @@ def _pair_tables(
     if name == "hook":
         # Hooks have no names. An edit only deletes them, or removes names from their `targets`.
         remaining = list(after or ())
-        for number, hook in enumerate(before, 1):
-            is_kept = bool(remaining) and _is_same_hook(hook, remaining[0])
-            label = f" number {number} of {len(before)}"
-            yield "[[hook]]", label, hook, remaining.pop(0) if is_kept else None
+        # Going backwards keeps the numbers of earlier hooks valid.
+        for number, hook in reversed(list(enumerate(before, 1))):
+            is_kept = bool(remaining) and _is_same_hook(hook, remaining[-1])
+            label = f" number {number}, with targets = {render_inline(hook.get('targets', []))}"
+            yield "[[hook]]", label, hook, remaining.pop() if is_kept else None
     elif name == "target":
         old, new = ({table["name"]: table for table in tables or ()} for tables in (before, after))
         for target in dict.fromkeys((*old, *new)):
@@ -74,5 +75,12 @@ def _compare_tables(
         return
     if deleted := [f"`{key}`" for key in old if key not in new]:
         yield f"In the table {header}{label}, delete {' and '.join(deleted)}.", ""
+    # A table can also have dotted keys or a header, beside which a new line would be invalid.
+    tables = [key for key in old if key in new and old[key] != new[key] and _has_table(old[key])]
+    replaced = "".join(f", instead of every line and table that defines {key}" for key in tables)
     if lines:
-        yield f"In the table {header}{label}, set:", "\n".join(lines)
+        yield f"In the table {header}{label}, set the following{replaced}:", "\n".join(lines)
+
+
+def _has_table(value: object) -> bool:
+    return isinstance(value, dict) or (isinstance(value, list) and any(map(_has_table, value)))

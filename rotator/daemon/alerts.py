@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from rotator.core.formatting import capitalize_first, short_hash
 from rotator.core.model.account_problems import AccountReport
 from rotator.core.model.alerts import (
+    QUESTION_SUBJECT,
     AlertSet,
     AlertSeverity,
     build_target_alerts,
@@ -276,4 +277,4 @@ def operator_action_alerts(context: Context, question: str) -> dict[str, AlertSe
 
 def _name_question_subject(context: Context) -> str:
     """Each instance has its own subject, or a healthy daemon would resolve a stray's question."""
-    return f"{GLOBAL_SUBJECT_PREFIX}question {context.identity.instance}"
+    return f"{QUESTION_SUBJECT} {context.identity.instance}"

@@ -10,6 +10,7 @@ from click.shell_completion import CompletionItem
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
+from rotator.cli.common.amounts import format_amount
 from rotator.cli.common.options import format_command
 from rotator.cli.common.preview import Row, describe_key, print_rows, require_confirmation
 from rotator.cli.common.session import InterruptFlag, complete_target, pass_session, terminal_caller
@@ -80,6 +81,7 @@ def remove(session: CliSession, *, name: str, revoke: bool, yes: bool) -> int:
         for removal in plan.targets:
             _print_target_preview(plan, removal)
         if manual_edit := plan.find_manual_edit():
+            _warn_about_lowered_limits(plan)
             _print_policy_lines(plan)
         require_confirmation(interrupt, yes=yes, manual_edit=manual_edit)
 
@@ -89,6 +91,15 @@ def remove(session: CliSession, *, name: str, revoke: bool, yes: bool) -> int:
         echo(line)
     _print_policy_lines(plan)
     return exit_codes.DONE
+
+
+def _warn_about_lowered_limits(plan: RemovePlan) -> None:
+    """After a manual edit, the repeated command no longer knows the target's limit."""
+    for decision in (decision for removal in plan.targets for decision in removal.keys):
+        if (limit := decision.restored_limit) is not None:
+            amount = format_amount(limit.amount, limit.reset)
+            command = format_command("keys", "limit", short_hash(decision.hash), amount)
+            warn(f"the key's limit stays lowered until you run `{command}` after the removal")
 
 
 def _print_policy_lines(plan: RemovePlan) -> None:

@@ -26,6 +26,12 @@ SentAlerts = Mapping[str, Mapping[str, datetime]]
 _FAILURE_ALERT_DELAY = timedelta(hours=1)
 """How long a target must keep failing before an alert is sent, so that brief faults send none."""
 
+QUESTION_SUBJECT = "*question"
+"""The prefix of the subjects that have an instance's question to the operator."""
+
+_QUESTION_RETENTION = timedelta(days=1)
+"""Nobody resolves the question of a mistyped instance, and a repeated mistake must be notified."""
+
 _SENT_ALERT_RETENTION = timedelta(days=90)
 """How long a sent alert stays on record if its subject is no longer observed."""
 
@@ -154,17 +160,17 @@ def mark_alerts_sent(
 
     A resolved alert is dropped from the record, so that it is sent again if the problem returns. An
     alert that another process sent after the observation is kept. A subject that is missing from
-    `current` keeps each alert for 90 days after it was sent.
+    `current` keeps each alert for 90 days after it was sent, and a question for one day.
     """
     updated: dict[str, dict[str, datetime]] = {}
     for subject in sent.keys() | current.keys():
         sent_times = sent.get(subject, {})
         alert_set = current.get(subject)
         if alert_set is None:
+            is_question = subject.startswith(QUESTION_SUBJECT)
+            retention = _QUESTION_RETENTION if is_question else _SENT_ALERT_RETENTION
             kept = {
-                name: sent_at
-                for name, sent_at in sent_times.items()
-                if now - sent_at < _SENT_ALERT_RETENTION
+                name: sent_at for name, sent_at in sent_times.items() if now - sent_at < retention
             }
         else:
             names = (*alert_set.alerts, *alert_set.legacy_names.values())

@@ -11,7 +11,7 @@ from rotator.core.ledger.expected_limits import get_expected_limit, has_unexpect
 from rotator.core.model.actions import Finding, SetKeyLimit
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.limits import count_against_limit, get_enforced_budget, plan_limits
+from rotator.core.spending.limits import count_against_limit, get_enforced_budget
 from rotator.core.spending.thresholds import advise_higher_limit
 
 _CONSOLE_NOTE = "A change in OpenRouter's console does not last."
@@ -55,13 +55,19 @@ def find_unrecorded_limits(snapshot: Snapshot) -> dict[str, KeyLimit]:
     limits = {
         key.hash: _get_own_limit(key)
         for key in keys
-        if key is not None and key.limits_known and not key.disabled
+        if key is not None and key.limits_known
         if not ((expected := get_expected_limit(ledger, key.hash)) and expected.matches_key(key))
     }
-    # `plan_limits` also plans nothing without all keys, or after a failure to set a limit.
-    if not limits or ledger.failure is not None or not snapshot.are_all_keys_observed():
+    if not limits or not snapshot.are_all_keys_observed():
         return {}
-    return limits if plan_limits(snapshot) is None else {}
+    if (budget := get_enforced_budget(snapshot)) is None:
+        return limits
+    exempt = {key.hash for key in ledger.list_tracked_keys() if key.limit_kept}
+    return {
+        key.hash: limits[key.hash]
+        for key in filter(None, map(snapshot.find_key, limits))
+        if key.hash in exempt or budget.compute_key_limit(key).matches_key(key)
+    }
 
 
 def _get_own_limit(key: IssuedKey) -> KeyLimit:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 from rotator.core.formatting import format_exact_money, format_money
 from rotator.core.keys.model import KeyLimit
@@ -11,11 +12,12 @@ from rotator.core.ledger.expected_limits import RecordExpectedLimits
 from rotator.core.model.actions import SetKeyLimit
 from rotator.core.planner.lost_limit import describe_lost_limit
 from rotator.core.reasons import Reason
+from rotator.core.spending.restored_limit import find_unrecorded_limits
 from rotator.core.spending.thresholds import describe_warning, get_warned_limit
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, acquire_write_permit
 from rotator.engine.context import Context, log
-from rotator.engine.observation.observe import Observation, observe
+from rotator.engine.observation.observe import Observation, look_up_key, observe
 from rotator.engine.storage.audit import append_audit_event, audit_attention, run_audited
 from rotator.errors import RejectedError, RotatorError, ServiceError
 from rotator.events import KeyLimitSet, Phase, Result, TargetByokSpending, TargetSpending
@@ -78,26 +80,39 @@ def record_expected_limits(
     limits: Mapping[str, KeyLimit],
     observation: Observation | None = None,
 ) -> None:
-    """Store limits that rotator has set or accepts. A later reconcile repairs a failure.
+    """Store limits that rotator has just set. `record_accepted_limits` repairs a failure.
 
     Args:
         observation: the target's latest observation, which saves a read unless it is outdated.
     """
-    for known in (observation, None) if limits else ():
-        try:
-            attempt = ActionAttempt.start(
-                context, known or observe(context, target), Reason.LIMIT_DIFFERS
-            )
-            ledger = attempt.observed_ledger.ledger
-            if ledger is not None and ledger.claim is None:
-                with context.fleet.shutdown.track_change():
-                    attempt.edit_ledger(RecordExpectedLimits(limits))
-        except ActionFailedError:
-            continue  # another process has written the ledger
-        except RotatorError as error:
-            fields = {"target": target.name}
-            log.info("failed to record a key's limit, will retry: %s", error, extra=fields)
+    if not limits:
         return
+    with suppress(RotatorError):
+        try:
+            _write_expected_limits(context, observation or observe(context, target), limits)
+        except ActionFailedError:  # another process has written the ledger
+            _write_expected_limits(context, observe(context, target), limits)
+
+
+def record_accepted_limits(context: Context, observation: Observation) -> None:
+    """Store the right limits that keys have, if the ledger expects others. A failure is ignored."""
+    with suppress(RotatorError):
+        # The listing may be older than a limit that another process has set and recorded.
+        unrecorded = find_unrecorded_limits(observation.snapshot)
+        for key_hash in sorted(unrecorded.keys() - observation.snapshot.lookups.keys()):
+            look_up_key(context, observation, key_hash)
+        if unrecorded and unrecorded == find_unrecorded_limits(observation.snapshot):
+            _write_expected_limits(context, observation, unrecorded)
+
+
+def _write_expected_limits(
+    context: Context, observation: Observation, limits: Mapping[str, KeyLimit]
+) -> None:
+    ledger = observation.snapshot.observed_ledger.ledger
+    if ledger is not None and ledger.claim is None:
+        attempt = ActionAttempt.start(context, observation, Reason.LIMIT_DIFFERS)
+        with context.fleet.shutdown.track_change():
+            attempt.edit_ledger(RecordExpectedLimits(limits))
 
 
 def _is_limit_contested(attempt: ActionAttempt, action: SetKeyLimit) -> bool:

@@ -126,11 +126,13 @@ def change_rule(
         preview = _preview(runtime, previous, rule, keys)
         last_run, _ = read_last_run(runtime.ledgers, config.rules) or (None, "")
     edit = find_manual_edit(config.source, text, edited, needs_repeat=bool(preview.steps))
+    if edit is not None and previous == rule and not preview.steps:
+        edited, edit = text, None  # an empty table would only remove limits, and there are none
     confirm(preview, edit)
     with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
         context, _ = runtime.load_targets(runtime.context())
         runtime.audit_start(context)
-        settings = tomllib.loads(edited)[_TABLE]
+        settings = tomllib.loads(edited).get(_TABLE, {})
         audit_command(context, "keys limit", None, current_operator(), f"{_TABLE} = {settings}")
         _write(config, edited, text, caller)
         # Listed again, because a daemon may have applied the old rule while the prompt waited.

@@ -348,9 +348,11 @@ def _suspended_state(current: Customer | None, now: datetime) -> Mapping[str, st
     A scheduled reactivation is dropped, because it would lift the suspension. A past end stays, so
     that `resume` can warn about it. `current` is None for a customer who is not in the roster.
     """
-    if current is not None and current.access is AccessState.ENDED:
-        return {"state": str(AccessState.ENDED)}
     schedules = current.schedules if current is not None else {}
+    if current is not None and current.access is AccessState.ENDED:
+        # A schedule without a reactivation stays, because it has the date of the end.
+        is_over = "state" in schedules and not _scheduled_reactivations(current, now)
+        return {"state": schedules["state"] if is_over else str(AccessState.ENDED)}
     return {"state": state_until_scheduled_end(AccessState.SUSPENDED, schedules, now)}
 
 

@@ -28,6 +28,7 @@ from rotator.errors import AuditUnavailableError, ConfigurationError, TransientE
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
+from tests.support.clock import shift_system_clock
 from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind
@@ -448,7 +449,9 @@ def test_a_required_operator_decision_is_notified_once(stand: Stand, receiver: R
     assert "`rotator adopt --all`" in message["message"]
 
 
-def test_a_stray_run_asks_once_although_the_installation_keeps_running(stand, receiver):
+def test_a_stray_run_asks_once_although_the_installation_keeps_running(
+    stand, receiver, monkeypatch
+):
     stand.environment["RECEIVER"] = receiver.url
     healthy = stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n').read_text()
     stray = healthy.replace('instance = "test"', 'instance = "staging"')
@@ -457,6 +460,14 @@ def test_a_stray_run_asks_once_although_the_installation_keeps_running(stand, re
         assert stand.call("run", "--once").exit_code == code
     (message,) = receiver.messages
     assert "staging" in message["message"]
+
+    # Once the mistake has been corrected for a while, it is notified again.
+    stand.times.advance(timedelta(days=2))
+    shift_system_clock(stand.times.shift, monkeypatch.setattr)
+    for text in (healthy, stray):
+        stand.path.write_text(text)
+        stand.call("run", "--once")
+    assert len(receiver.messages) == 2
 
 
 def test_cron_and_a_daemon_together_notify_only_once(stand: Stand, receiver: Receiver) -> None:

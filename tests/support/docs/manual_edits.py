@@ -6,17 +6,14 @@ import tomllib
 from rotator.config import toml_edit
 
 STEP = re.compile(r"(?m)^\d+\. (.*)\n\n((?:   .*\n)*)")
-TABLE = re.compile(
-    r'the table \[+([\w.-]+)\]+(?: with name = "([^"]+)"| number (\d+) of \d+)?', re.ASCII
-)
+TABLE = re.compile(r'the table \[+([\w.-]+)\]+(?: with name = "([^"]+)"| number (\d+),)?', re.ASCII)
 
 
 def apply_printed_edit(text, output):
     """Return a configuration's text after the numbered steps in a command's output."""
     steps = STEP.findall(output)
     assert steps, f"there is no edit in:\n{output}"
-    # Going backwards keeps the numbers of earlier hooks valid.
-    for instruction, lines in reversed(steps):
+    for instruction, lines in steps:
         if instruction == "Add this table:":
             text += f"\n{re.sub('(?m)^   ', '', lines)}"
             continue

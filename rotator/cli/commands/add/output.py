@@ -80,8 +80,8 @@ def print_vault_preview(plan: AddPlan) -> None:
         warn(warning)
     if plan.manual_edit and any(target.origin is TargetOrigin.NEW for target in plan.targets):
         warn(
-            "before you apply the edit, append the new output of `rotator vault-policy` to "
-            "rotator's policy in Vault"
+            "after you make the edit and before you apply it, append the output of `rotator "
+            "--config EDITED_FILE vault-policy` to rotator's policy in Vault"
         )
 
 

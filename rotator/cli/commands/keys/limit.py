@@ -219,7 +219,7 @@ def _change_rule(
     if result.is_writable:
         echo(f"{'Removed the rule from' if has_ended else 'Saved the rule in'} {config.source}.")
     else:
-        echo(f"Applied the table [unmanaged_keys] of {config.source}, which is unchanged.")
+        echo(f"The keys now match {config.source}, which is unchanged.")
     if not result.has_run and not has_ended:
         command = format_command("service", "install")
         echo(f"New keys are covered only while rotator runs. Run `{command}`.")

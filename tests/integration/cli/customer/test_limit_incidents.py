@@ -94,8 +94,9 @@ def test_a_console_limit_is_an_incident_if_its_correction_stops_or_restarts_spen
     assert list_incidents(shop) == [(kind, key["hash"])] * bool(kind)
 
 
+@pytest.mark.parametrize("is_suspended", [False, True])
 def test_a_limit_is_set_although_it_cannot_be_recorded_and_the_next_run_records_it(
-    shop, monkeypatch
+    shop, monkeypatch, is_suspended
 ):
     edit_ledger = ActionAttempt.edit_ledger
 
@@ -107,22 +108,28 @@ def test_a_limit_is_set_although_it_cannot_be_recorded_and_the_next_run_records_
     with monkeypatch.context() as patched:
         patched.setattr(ActionAttempt, "edit_ledger", fail)
         set_plan(shop, "free")
+        if is_suspended:
+            run(shop, "customer", "suspend", "acme")
     assert (key_of(shop, "acme")["limit"], read_entries(shop)) == (5, {})
     run(shop, "run", "--once")
     set_plan(shop, "pro")
-    assert list_incidents(shop) == []
+    run(shop, "customer", "resume", "acme")
+    assert (key_of(shop, "acme")["limit"], list_incidents(shop)) == (50, [])
 
 
-def test_a_listing_from_before_another_process_s_change_causes_no_incident(shop):
+@pytest.mark.parametrize("knows_plan", [True, False])
+def test_a_listing_from_before_another_process_s_change_causes_no_incident(shop, knows_plan):
     with closing(create_runtime(shop.config(), mode="run")) as runtime:
-        context, _ = runtime.load_targets(runtime.context())
+        context, (target,) = runtime.load_targets(runtime.context())
         listing = list_account_keys(context, frozenset())
         set_plan(shop, "free")
-        context, (target,) = runtime.load_targets(context)
+        if knows_plan:
+            context, (target,) = runtime.load_targets(context)
         observation = observe(context, target)
         observation.snapshot = replace(observation.snapshot, listing=listing)
         report = reconcile(context, target, observation=observation)
-    assert SetKeyLimit in report.executed_actions
+    assert (SetKeyLimit in report.executed_actions) is knows_plan
+    set_plan(shop, "pro")
     assert list_incidents(shop) == []
 
 

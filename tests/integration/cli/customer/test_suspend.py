@@ -222,11 +222,15 @@ def test_status_and_check_say_what_they_skip_in_a_large_group(
     assert "pasted" not in customers.call("status", "--all").stdout
 
 
-def test_a_suspension_keeps_a_past_end_and_still_locks(customers):
-    patch(customers, acme={"state": "active until 2020-01-07 then ended"})
+@pytest.mark.parametrize(
+    ("state", "kept"),
+    [("active until 2020-01-07 then ended",) * 2, ("ended until 2099-01-07 then active", "ended")],
+)
+def test_a_suspension_keeps_a_past_end_and_still_locks(customers, state, kept):
+    patch(customers, acme={"state": state})
     run(customers, "run", "--once")
     run(customers, "customer", "suspend", "acme", "--lock")
-    assert customers.sandbox.vault.read("customers")["data"]["acme"]["state"] == "ended"
+    assert customers.sandbox.vault.read("customers")["data"]["acme"]["state"] == kept
     assert "reopened the access of acme" in run(customers, "customer", "resume", "acme")
 
     run(customers, "customer", "end", "acme")

@@ -9,7 +9,7 @@ import certifi
 import pytest
 
 from tests.support.docs.manual_edits import apply_printed_edit
-from tests.support.scenarios.existing_keys import make_key, record_of
+from tests.support.scenarios.existing_keys import make_key, record_of, run
 
 REPEAT = "then repeat this command"
 LIMIT = 'key = { limit = 20, limit_reset = "monthly" }\n'
@@ -103,11 +103,42 @@ def test_only_changed_lines_are_printed_with_the_name_of_their_table(stand, read
     read_only.add(stand.path)
     steps = follow(stand, "remove billing-api").stdout.partition("of the configuration:")[2]
     assert list(filter(None, steps.splitlines())) == [
-        "1. Delete the table [[hook]] number 2 of 3.",
-        "2. In the table [[hook]] number 3 of 3, set:",
+        '1. In the table [[hook]] number 3, with targets = ["billing-api", "search"], set the following:',
         '   targets = ["search"]',
+        '2. Delete the table [[hook]] number 2, with targets = ["billing-api"].',
         '3. Delete the table [[target]] with name = "billing-api".',
     ]
+
+
+def test_a_table_with_dotted_keys_is_to_be_replaced_as_a_whole(stand, read_only):
+    stand.path.write_text(stand.write().read_text() + "key.limit = 20\n")
+    read_only.add(stand.path)
+    output = flat(follow(stand, "add --name billing-api --limit 50/month"))
+    assert "instead of every line and table that defines key: key = { limit = 50.0," in output
+
+
+def test_the_lowered_limit_of_a_removed_target_is_restored_by_the_printed_command(
+    stand, read_only, fixed_date
+):
+    stand.path.write_text(stand.write(["search", "billing-api"]).read_text() + LIMIT)
+    run(stand, "run", "--once")
+    stand.sandbox.account.spend(stand.served(), 19)
+    run(stand, "rotate", "billing-api")
+    stand.sandbox.account.spend(stand.served(), 2)
+    run(stand, "run", "--once")
+    assert record_of(stand, stand.value())["limit"] == 2
+    read_only.add(stand.path)
+    (restore,) = re.findall(
+        r"`rotator [^`]*(keys limit .+?)`", flat(follow(stand, "remove billing-api"))
+    )
+    repeat(stand, "remove billing-api")
+    repeat(stand, restore)
+    assert record_of(stand, stand.value())["limit"] == 20
+
+
+def test_ending_a_rule_that_does_not_exist_needs_no_edit(stand, read_only):
+    read_only.add(stand.path)
+    repeat(stand, "keys limit --default none")
 
 
 @pytest.mark.parametrize("store", ["stand", "embedded"])
@@ -183,7 +214,7 @@ def test_without_any_login_add_prints_the_policy_line_and_then_the_target(stand,
     stand.environment["STAND_VAULT_TOKEN"] = stand.sandbox.vault.add_token(("least", "shop"))
 
     result = follow(stand, "add secret/apps/shop")
-    assert "append the new output of `rotator vault-policy`" in flat(result)
+    assert "before you apply it, append the output of `rotator --config EDITED_FILE" in flat(result)
     assert (capability, stand.config().targets[-1].secret.field) == ("read", "LLM_KEY")
 
 
