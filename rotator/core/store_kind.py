@@ -49,7 +49,8 @@ VAULT_STORE = StoreKind(
     undelete_advice=(
         "run `vault kv undelete -versions={version} {path}` and "
         "`vault kv get -version={version} {path}`, and add each missing field with "
-        "`vault kv patch {path} NAME=VALUE`"
+        "`vault kv patch {path} NAME=VALUE`. If Vault no longer has that version, take the fields "
+        "from their source"
     ),
 )
 EMBEDDED_STORE = StoreKind(

@@ -161,7 +161,7 @@ class MixedReleaseOperator(Operator):
 
 
 def find_stalled_targets(testbed: Testbed, since: datetime) -> list[str]:
-    """Return the targets that are not on hold, and have had no new key since the given time."""
+    """Return the targets that no operator holds, and that have had no new key since the given time."""
     rotated = {
         event["target"]
         for event in events(testbed)
@@ -171,5 +171,5 @@ def find_stalled_targets(testbed: Testbed, since: datetime) -> list[str]:
     return [
         target
         for target in testbed.targets
-        if target not in rotated and not testbed.ledger(target)["hold"]
+        if target not in rotated and (testbed.ledger(target)["hold"] or {}).get("reason") != "held"
     ]

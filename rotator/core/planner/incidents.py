@@ -56,7 +56,7 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
 def _check_put_back(snapshot: Snapshot, key: ServedKey) -> Finding | None:
     """Return the incident for an old key that was written back, unless it only refilled the field."""
     target = snapshot.target
-    if key.has_removal_claim:
+    if key.delete_claimed or (key.compromised and key.disable_claimed):
         detail = (
             f"The old key {short_hash(key.hash)}, which rotator had disabled or deleted, was written "
             f"back into {target.secret}. Correct the deployment that wrote it. {_RESTART_ADVICE}"
@@ -68,6 +68,8 @@ def _check_put_back(snapshot: Snapshot, key: ServedKey) -> Finding | None:
             f"the rotation to {short_hash(snapshot.served.hash)}. If that was not intended, correct "
             f"the deployment that wrote it, and then run `rotator rotate {target.name}`."
         )
+        if (entry := snapshot.ledger.find_retiring_key(key.hash)) and entry.disabled_at:
+            detail += " The key was disabled, so requests may have been rejected for a moment."
     else:
         return None
     return Finding(Reason.PUT_BACK, detail, key.hash)

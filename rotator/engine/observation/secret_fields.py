@@ -9,7 +9,6 @@ from rotator.core.ledger.model import RetiringKey, TrackedKey
 from rotator.core.model.snapshot import ObservedSecret, ObservedValue, UnmanagedRef
 from rotator.core.target import DeadlineAction, RotationPolicy, SecretRef, Target
 from rotator.engine.context import Context
-from rotator.engine.observation.ledgers import read_ledger
 from rotator.errors import MissingMountError, RejectedError, ServiceError
 from rotator.ports import SecretVersion
 from rotator.secret import Secret, SecretFields
@@ -64,24 +63,25 @@ def find_unmanaged_refs(
                     refs.append(UnmanagedRef(secret))
                 else:
                     index.record_served_key(name, key.hash, observed_at=None)
+        except MissingMountError as error:
+            known = (*candidates, *tracked_by_peers, target.secret)
+            if name is None and not any(_is_moved_copy(secret, other) for other in known):
+                advice = "if its mount was moved, add a target for its new path"
+                refs.append(UnmanagedRef(secret, f"{error.detail}; {advice}"))
         except ServiceError as error:
-            if name is None and not _has_moved_away(context, secret, key, error):
+            if name is None:
                 refs.append(UnmanagedRef(secret, error.detail))
     return tuple(refs)
 
 
-def _has_moved_away(
-    context: Context, secret: SecretRef, key: TrackedKey, error: ServiceError
-) -> bool:
-    """Return whether an unreadable field is only a former location, whose mount no longer exists.
+def _is_moved_copy(former: SecretRef, other: SecretRef) -> bool:
+    """Return whether two fields differ only in their mounts, as they do after a move.
 
-    If a ledger still names the field, its target may now serve the key at the mount's new path.
+    A field in a missing mount may still serve a key at the new path. It may therefore be ignored
+    only if that path is known, and is checked in its place.
     """
-    if not isinstance(error, MissingMountError):
-        return False
-    name = context.fleet.index.unmanaged_references(key.hash).get(secret)
-    ledger = read_ledger(context.ledgers, name) if name is not None else None
-    return ledger is None or ledger.secret != secret
+    rest, other_rest = (secret.path.partition("/")[2] for secret in (former, other))
+    return former != other and (rest, former.field) == (other_rest, other.field)
 
 
 def read_key_location(context: Context, target: Target, secret: SecretRef) -> SecretVersion:

@@ -181,3 +181,57 @@ def test_a_denied_former_path_blocks_the_disabling_until_the_advice_is_followed(
     company.run("retire billing-api --timeout 30s")  # shorter than a claim, which must be released
     assert not company.works(old_key)
     assert company.status()["state"] == "ok"
+
+
+def test_a_key_that_a_removed_target_s_secret_has_at_the_new_mount_stays_enabled(company):
+    shared = company.fields()[FIELD]
+    company.vault(f"vault kv put {company.mount}/b {FIELD}={shared}")
+
+    def configure_both(keep=""):
+        rules = company.configure(QUICK, keep=keep)
+        with company.stand.path.open("a") as config:
+            config.write(
+                f'[[target]]\nname = "b"\nsecret = "{company.mount}/b"\nfield = "{FIELD}"\n'
+            )
+        rules += company.run("vault-policy")
+        company.admin.sys.create_or_update_policy(company.name, rules)
+        return rules
+
+    rules = configure_both()
+    for command, code in (("run --once", 3), ("run --once", 3), ("remove b --yes", 0)):
+        company.run(command, code)
+    company.admin.delete(
+        company.ledger_path.replace("data", "metadata").replace("billing-api", "b")
+    )
+    company.move_mount()
+    company.configure(QUICK, keep=rules)
+    company.run("rotate billing-api")
+    output = " ".join(company.run("retire billing-api", code=1).split())
+    assert "add a target for its new path" in output
+    assert company.works(shared)
+
+    configure_both(keep=rules)
+    for command in ("run --once", "rotate b"):
+        company.stand.call(*command.split())
+    company.run("retire billing-api")
+    assert not company.works(shared)
+
+
+def test_a_key_that_is_put_back_in_quarantine_works_again_without_a_restart(company):
+    first = company.fields()[FIELD]
+    for command in ("rotate billing-api", "retire billing-api"):
+        company.run(command)
+    company.vault(f"vault kv patch {company.path} {FIELD}={first}")
+    company.run("run --once")
+    (incident,) = company.incidents()
+    assert company.works(first)
+    assert "may have been rejected" in incident
+    assert "restart" not in incident.lower()
+
+
+def test_an_emergency_that_recreates_a_deleted_secret_names_the_missing_fields(company):
+    company.vault(f"vault kv delete {company.path}")
+    output = company.run("rotate billing-api --compromised --yes")
+    (incident,) = company.incidents()
+    assert "other fields are missing" in incident
+    assert incident in " ".join(output.split())
