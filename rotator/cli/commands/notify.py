@@ -148,6 +148,8 @@ def remove(session: CliSession, *, destination_id: str | None, yes: bool) -> Non
         )
         if removal.is_last:
             warn("no other destination is left, so rotator will not notify you of problems")
+        if manual_edit is not None:
+            warn("a daemon applies this edit only at a restart, and not at a reload")
         require_confirmation(InterruptFlag(), yes=yes, manual_edit=manual_edit)
 
     removal = remove_destination(config, destination_id, terminal_caller(), confirm)

@@ -280,8 +280,11 @@ def _suspend(
     # 4. Who suspended the customers, and why. This is last, so that it cannot delay the other
     # writes. Each of those has its own audit event already.
     audited = {**SUSPENDED_SETTINGS, **({"lock": "yes"} if request.lock else {})}
+    known = runtime.customers.roster(groups[0]).customers
     for customer in suspended:
-        audit_customer_change(context, groups, customer, audited, request.reason, caller)
+        has_ended = customer in known and known[customer].access is AccessState.ENDED
+        settings = {**audited, "state": str(AccessState.ENDED)} if has_ended else audited
+        audit_customer_change(context, groups, customer, settings, request.reason, caller)
     final = (_final_outcome(outcome, errors.get(subject.customer)) for subject, outcome in results)
     return SuspensionResult(tuple(final), update.cancelled_reactivations)
 

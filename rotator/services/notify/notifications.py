@@ -94,7 +94,7 @@ def add_destination(
         raise ChangeRefusedError(
             obstacle.cause,
             "store the URL as a secret, name that secret in `notify.to` in the configuration's "
-            "source, and apply the edit; see `rotator docs monitoring`",
+            "source, apply the edit, and restart the daemon; see `rotator docs monitoring`",
         )
     edit = SecretEdit(config.source, ("notify", "to"), "notify-url", url, is_list=True)
     ensure_applicable(edit, config)

@@ -218,6 +218,7 @@ def add(
     Examples:
       rotator add ~/billing/.env --restart 'docker compose up -d'
       rotator add ~/bot/config.yaml
+      rotator add secret/apps/shop
       rotator add --name billing --every 7d --limit 50/month
       rotator add --name ci --push 'gh secret set OPENROUTER_API_KEY'
 

@@ -231,6 +231,7 @@ def test_a_suspension_keeps_a_past_end_and_still_locks(customers, state, kept):
     run(customers, "run", "--once")
     run(customers, "customer", "suspend", "acme", "--lock")
     assert customers.sandbox.vault.read("customers")["data"]["acme"]["state"] == kept
+    assert "state=ended lock=yes" in run(customers, "history", "acme")
     assert "reopened the access of acme" in run(customers, "customer", "resume", "acme")
 
     run(customers, "customer", "end", "acme")

@@ -76,7 +76,7 @@ def repeat(stand, command):
         ("add --name search --every 7d", "in the new policy search"),
         ("remove billing-api", "Target billing-api"),
         ("keys limit --default 50/month", "$50/month"),
-        ("notify remove 1", "This removes destination 1"),
+        ("notify remove 1", "only at a restart"),
     ],
 )
 def test_the_printed_edit_has_the_settings_that_the_command_would_write(
@@ -184,6 +184,7 @@ def test_notify_add_names_the_setting(stand, read_only, receiver):
     result = stand.call("notify", "add", "--yes", stdin=receiver.url)
     assert (result.exit_code, receiver.messages) == (2, [])
     assert "store the URL as a secret, name that secret in `notify.to`" in flat(result)
+    assert "restart the daemon" in flat(result)
 
 
 def test_an_edit_that_has_a_command_or_a_file_is_not_printed(embedded, read_only):
