@@ -60,7 +60,7 @@ format: venv  ## format the code and apply the linter's automatic fixes
 docs: venv  ## regenerate the reference tables and the audit event schema
 	$(BIN)/python -m docs.tables
 
-##@ Before a merge
+##@ Before a merge (`bash .ci/run` runs all but coverage)
 
 test-integration: test-tools  ## run the other short tests: the commands, the daemon and the documentation
 	$(PYTEST) -m "not slow and not full" $(QUICK_FOLDERS:%=--ignore=%) $(ARGS)

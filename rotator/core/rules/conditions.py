@@ -141,7 +141,7 @@ def check_field_contested(snapshot: Snapshot) -> Finding | None:
     target = snapshot.target
     detail = (
         f"The writer is often Terraform or a deployment pipeline. Stop it from writing `{target.secret}`, "
-        f"then run `rotator release {target.name}`."
+        f"then run `rotator release {target.name}` and `rotator rotate {target.name}`."
     )
     return Finding(Reason.CONTESTED, detail)
 
