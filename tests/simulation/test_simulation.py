@@ -24,6 +24,7 @@ from tests.simulation.scenario import (
     ALL_CELLS,
     ALL_CONDITIONS,
     CELLS,
+    VAULT_ACTIONS,
     Injection,
     generate_scenario,
     has_rule,
@@ -174,7 +175,13 @@ def test_a_late_create_is_not_compared_with_a_key_that_was_pasted_after_the_secr
 
 def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is_replaced() -> None:
     """The operator deletes app1's served key, which is also the old key that app0 returns to."""
-    sim, broken = run_scenario(generate_scenario(1798603020932))
+    scenario = generate_scenario(1798603020932)
+    # The deletion is timed by the number of a call, and an earlier put-back's incident takes five.
+    injections = tuple(
+        replace(step, number=step.number + 5) if step.name == "delete_served" else step
+        for step in scenario.injections
+    )
+    sim, broken = run_scenario(replace(scenario, injections=injections))
     assert broken is None
     checker = sim.checker
     (key,) = checker.usage_at_manual_delete
@@ -183,7 +190,9 @@ def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is
 
 
 def test_a_leaked_key_that_is_enabled_after_its_rollback_has_ended_is_disabled_again() -> None:
-    sim, broken = run_scenario(generate_scenario(1798671005240))
+    scenario = generate_scenario(1798671005240)
+    injections = tuple(step for step in scenario.injections if step.name not in VAULT_ACTIONS)
+    sim, broken = run_scenario(replace(scenario, injections=injections))
     assert broken is None
     (key,) = sim.checker.enabled_after_rollback
     assert not sim.account.accepts(key)

@@ -17,6 +17,7 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.resync import resync
 from rotator.errors import TransientError
+from rotator.secret import Secret
 from tests.support.engine.delivery_invariants import DeliveryChecker, format_file
 from tests.support.engine.faults import (
     HOUR,
@@ -64,6 +65,23 @@ class DeliveryHarness(EngineHarness):
         super().check_steady_state()
         if problem := self.delivery.why_not_delivered("app"):
             raise BrokenInvariantError(f"app did not converge: {problem}")
+
+    def converge(self) -> None:
+        """Converge, and first copy the served key into the files if the ledger advises that.
+
+        A ledger that is lost during the imported key's rotation forgets that key, which has no
+        marker. rotator then rightly leaves it in the files, and asks the operator to replace it.
+        """
+        ledger = self.ledger()
+        imported = Secret(self.imported_key).sha256()
+        is_known = ledger is None or any(
+            key.hash == imported for key in (*ledger.list_tracked_keys(), *ledger.deleted)
+        )
+        if not is_known and ledger.failure and "Copy the served key" in ledger.failure.detail:
+            for path in FILES:
+                self.delivery.deploy(path, self.vault.current(PATH)[FIELD])
+            self.command(deliver_key)
+        super().converge()
 
     def command(self, work: Callable[..., Any], *arguments: object) -> Any:
         """Run an operator's command for the target in a new process, and return its outcome."""
