@@ -62,10 +62,13 @@ class SecondMonth(ExitStack):
         self._receiver = receiver
         self._vault = {"vault_url": vault_url, "vault_token": vault_token}
         self._applications = []
+        self._revoked = set()
 
     def run_tasks(self, destination_url):
         self._destination_url = destination_url
-        self._deployment.write_config(with_quick_retirement(self._deployment.read_config()))
+        config = with_quick_retirement(self._deployment.read_config())
+        # Only a resync looks at a removed target.
+        self._deployment.write_config(config.replace("[daemon]\n", '[daemon]\nresync = "1m"\n'))
         self._start_application("billing")
         for task in (
             self.add_destination,
@@ -137,7 +140,7 @@ class SecondMonth(ExitStack):
         assert (first.status, first.key_hash) == (401, revoked)
         self._shop.stop()
         self._applications.remove(self._shop)
-        self._wait_for_old_keys()
+        self._revoked.add(revoked)  # it stays in the secret, so it is never deleted
         self._deployment.replace_policy()
 
     def replace_management_key(self):
@@ -153,7 +156,8 @@ class SecondMonth(ExitStack):
     def _rotator(self, arguments):
         command = self._deployment.command(arguments)
         output, _, code = self._deployment.run_block(
-            f"code=0; {command} 2>&1 || code=$?; echo; printf $code"
+            # kubectl would interleave the two streams in any order.
+            f"code=0; {command} 2>errors || code=$?; cat errors; echo; printf $code"
         ).rpartition("\n")
         print(f"$ rotator {arguments}\n{output}")
         return int(code), output
@@ -217,4 +221,4 @@ class SecondMonth(ExitStack):
             keys = self._sandbox.account.all_keys()
             return {key["hash"] for key in keys if not key["management"] and not key["deleted"]}
 
-        eventually(lambda: list_keys() == served, "every old key is deleted", WAIT_SECONDS)
+        eventually(lambda: list_keys() == served | self._revoked, "every old key is deleted", WAIT_SECONDS)

@@ -46,6 +46,8 @@ claim_timeout = "2m"
 def with_quick_retirement(config: str) -> str:
     """Return a configuration that `init` wrote, with the settings of `_QUICK_RETIREMENT`."""
     (grace,) = re.findall(r"(?m)^grace = .*\n", config)
+    # A test can then hold back a response while it acts on a busy machine.
+    config = config.replace("[openrouter]\n", '[openrouter]\ntimeout = "30s"\n')
     return config.replace(grace, _QUICK_RETIREMENT)
 
 
@@ -84,8 +86,6 @@ class Site:
         """Edit `config.toml`, so that an old key is deleted about half a minute after a rotation."""
         file = self.shell.folder / "config.toml"
         file.write_text(with_quick_retirement(file.read_text(encoding="utf-8")), encoding="utf-8")
-        # A test can then hold back a response while it acts on a busy machine.
-        self.edit("config.toml", "[openrouter]\n", '[openrouter]\ntimeout = "30s"\n')
 
     def existing_keys(self) -> set[str]:
         """Return the hashes of the account's keys, except the management key."""
