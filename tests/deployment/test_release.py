@@ -24,7 +24,7 @@ COPY = 'git ls-files -coz --exclude-standard | tar -c --null -T - | tar -x -C "$
 def test_actionlint_finds_nothing_in_the_workflows() -> None:
     workflows = sorted((ROOT / ".github/workflows").glob("*.yml"))
     result = run_program([find_program("actionlint"), *map(str, workflows)], cwd=Path("/"))
-    assert (len(workflows), result.stdout) == (4, "")
+    assert (len(workflows), result.stdout) == (5, "")
 
 
 def test_each_action_is_pinned_to_a_commit() -> None:
