@@ -64,7 +64,8 @@ def find_unmanaged_refs(
                 else:
                     index.record_served_key(name, key.hash, observed_at=None)
         except MissingMountError as error:
-            known = (*candidates, *tracked_by_peers, target.secret)
+            configured = (other.secret for other in index.all_targets())
+            known = (*candidates, *tracked_by_peers, *configured, target.secret)
             if name is None and not any(_is_moved_copy(secret, other) for other in known):
                 advice = "if its mount was moved, add a target for its new path"
                 refs.append(UnmanagedRef(secret, f"{error.detail}; {advice}"))

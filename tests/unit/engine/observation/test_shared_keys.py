@@ -11,13 +11,14 @@ from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.target import AccessState, DeadlineAction
+from rotator.engine.observation.secret_fields import read_key_location
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import ReconcileReport
 from rotator.errors import MissingMountError, RejectedError, TransientError
 from rotator.ports import SecretVersion
-from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation
+from tests.support.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.support.engine.invariants import FIELD
-from tests.support.fakes.vault import FakeSecrets
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.observation.shared_key_harness import (
     SEARCH,
     _both,
@@ -275,3 +276,28 @@ def test_a_key_stays_enabled_if_the_mount_of_another_configuration_s_target_has_
     harness.run_for(LONG)
     assert harness.account.accepts(key)
     assert SEARCH in finding_messages(harness.run())
+
+
+def test_a_moved_field_that_is_a_target_again_does_not_block_the_key_that_it_had() -> None:
+    harness, key = harness_with_shared_key()
+    rotate(harness)
+    configure(harness, "app")
+    harness.run_for(LONG)
+    assert harness.account.accepts(key)
+
+    del harness.vault.paths[f"{FakeLedgers.prefix}targets/search"], harness.vault.paths[SEARCH]
+    remove_mount(harness, SEARCH)
+    harness.process.boot()
+    harness.run_for(LONG)
+    assert "add a target for its new path" in finding_messages(harness.run())
+
+    harness.targets += (target("moved", path="kv/search"),)
+    harness.run_for(LONG)
+    assert not harness.account.accepts(key)
+
+
+def test_a_missing_mount_at_the_configured_path_is_not_a_missing_secret() -> None:
+    harness = EngineHarness()
+    remove_mount(harness, PATH)
+    with pytest.raises(MissingMountError):
+        read_key_location(harness.context, target(), target().secret)
