@@ -221,4 +221,6 @@ class SecondMonth(ExitStack):
             keys = self._sandbox.account.all_keys()
             return {key["hash"] for key in keys if not key["management"] and not key["deleted"]}
 
-        eventually(lambda: list_keys() == served | self._revoked, "every old key is deleted", WAIT_SECONDS)
+        eventually(
+            lambda: list_keys() == served | self._revoked, "every old key is deleted", WAIT_SECONDS
+        )

@@ -7,14 +7,18 @@ import json
 import signal
 import sys
 import termios
+import threading
+from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 from typing import IO
 
 import pytest
 
+from rotator.daemon.loop import Daemon
 from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.wiring import create_runtime
 from tests.support.forkserver import Process
 from tests.support.stand import CALM, Stand, eventually
 
@@ -195,6 +199,15 @@ def test_a_stop_names_ten_of_the_requested_rotations_that_it_drops(stand: Stand)
     (warning,) = [json.loads(line) for line in err.splitlines() if DROPPED in line]
     assert (code, warning["level"]) == (0, "warning")
     assert (warning["targets"], warning["names"]) == (12, names[:10])
+
+
+def test_a_request_that_waits_for_the_startup_is_reported(stand: Stand, caplog) -> None:
+    stand.write()
+    with closing(create_runtime(stand.config(), mode="run")) as runtime:
+        daemon = Daemon(runtime, threading.Event(), load=stand.config)
+        daemon.rotate_all()
+        daemon.warn_about_dropped_rotations(has_unread_signal=False)
+    assert [log.names for log in caplog.records if DROPPED in log.message] == [["billing-api"]]
 
 
 def test_a_request_that_arrives_with_the_stop_signal_is_reported(stand: Stand) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from datetime import timedelta
+from hashlib import sha256
 from importlib import import_module
 
 import pytest
@@ -79,6 +80,13 @@ def test_after_a_rollback_there_is_no_incident_if_the_served_key_was_used_last(a
         app.stand.times.shift += timedelta(hours=2)
         app.use(key)
     assert (WARNING in app.run(*RETIRE)) is not has_switched
+
+
+def test_a_later_use_of_a_served_key_that_has_not_spent_does_not_prevent_the_incident(app):
+    use_old_key(app)
+    app.stand.times.shift += timedelta(hours=1)
+    app.stand.sandbox.account.spend(sha256(app.key().encode()).hexdigest(), 0)
+    assert WARNING in app.run(*RETIRE)
 
 
 @pytest.mark.parametrize(("minutes", "must_reload"), [(4, False), (6, True)])

@@ -8,15 +8,19 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.keys.model import KeyLimit
 from rotator.core.ledger.expected_limits import RecordExpectedLimits
 from rotator.core.model.actions import SetKeyLimit
 from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.limits import record_expected_limits, set_key_limit
 from rotator.engine.observation.key_listing import list_account_keys
 from rotator.engine.observation.observe import observe
 from rotator.engine.reconcile import reconcile
 from rotator.errors import TransientError
+from rotator.sandbox.faults import Fault, FaultKind
 from rotator.wiring import create_runtime
 from tests.support.engine.incidents import LIMIT_LOWERED, LIMIT_RAISED, classify_incident
+from tests.support.samples.builders import claim
 from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch, spend
 from tests.support.scenarios.existing_keys import run
 from tests.support.tiers import FULL
@@ -145,6 +149,62 @@ def test_the_entry_is_written_once_and_dropped_with_its_key(shop):
     shop.times.advance(timedelta(days=30))
     run(shop, "run", "--once")
     assert old not in read_entries(shop)
+
+
+def test_an_entry_is_dropped_with_its_key_although_no_other_limit_changes(shop):
+    run(shop, "customer", "add", "beta", "--plan", "credit", "--limit", "10")
+    run(shop, "customer", "set", "beta", "--limit", "20")
+    assert list(read_entries(shop, "customers/beta")) == [key_of(shop, "beta")["hash"]]
+    run(shop, "rotate", "beta")
+    run(shop, "retire", "beta")
+    shop.times.advance(timedelta(days=30))
+    run(shop, "run", "--once")
+    assert read_entries(shop, "customers/beta") == {}
+
+
+def test_a_console_limit_is_not_accepted_while_its_correction_fails(shop):
+    key_hash = key_of(shop, "acme")["hash"]
+    set_in_console(shop, key_hash, limit=1)
+    shop.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", status=400, count=None))
+    for _ in range(2):
+        run(shop, "run", "--once", code=None)
+    shop.sandbox.faults.clear()
+    shop.times.advance(timedelta(hours=2))
+    run(shop, "run", "--once")
+    assert list_incidents(shop) == [(LIMIT_RAISED, key_hash)]
+
+
+def test_a_limit_that_is_corrected_twice_in_one_pass_is_not_an_incident(shop, monkeypatch):
+    run(shop, "rotate", "acme")
+    set_plan(shop, "closed")
+    run(shop, "run", "--once")
+    patch(shop, acme={"plan": "pro"})
+    updated = []
+
+    def set_and_spend(attempt, action):
+        set_key_limit(attempt, action)
+        updated.append(action.key)
+        if len(updated) == 1:  # the old key has spent $12, so this exhausts the new limit
+            shop.sandbox.account.spend(action.key, 38)
+
+    monkeypatch.setattr("rotator.engine.actions.execute.set_key_limit", set_and_spend)
+    run(shop, "run", "--once", code=None)
+    assert updated.count(updated[0]) == 2
+    assert (shop.issued()[updated[0]]["limit_remaining"], list_incidents(shop)) == (0, [])
+
+
+def test_no_entry_is_written_while_another_process_has_a_claim(shop):
+    limits = {key_of(shop, "acme")["hash"]: KeyLimit(7, None, False)}
+    with closing(create_runtime(shop.config(), mode="run")) as runtime:
+        context, (target,) = runtime.load_targets(runtime.context())
+        observation = observe(context, target)
+        snapshot = observation.snapshot
+        claimed = replace(snapshot.observed_ledger, ledger=replace(snapshot.ledger, claim=claim()))
+        observation.snapshot = replace(snapshot, observed_ledger=claimed)
+        record_expected_limits(context, target, limits, observation)
+        assert read_entries(shop) == {}
+        record_expected_limits(context, target, limits)
+    assert list(read_entries(shop)) == list(limits)
 
 
 @pytest.mark.parametrize("first", ["none", "100/never"])

@@ -869,6 +869,13 @@ def test_a_moved_mount_changes_only_the_ledger_s_path() -> None:
     assert after(read_only, plan(read_only)) == replace(stored_ledger, secret=PATH)
 
 
+def test_another_field_of_the_same_version_is_not_assumed_to_have_the_served_key() -> None:
+    stored_ledger = ledger(secret=replace(PATH, field="FORMER"))
+    observed = replace(snapshot(stored_ledger), may_read_values=False)
+    moved = after(observed, plan(observed))
+    assert (moved.served, [entry.hash for entry in moved.retiring]) == (None, [A])
+
+
 def test_a_key_that_was_copied_to_the_new_path_keeps_its_dates_and_old_keys_get_a_new_grace() -> (
     None
 ):
