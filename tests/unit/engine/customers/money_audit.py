@@ -17,6 +17,7 @@ from rotator.core.keys.model import get_limit_period_start
 from rotator.core.model.request import OperatorRequest
 from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET, format_period_name
 from rotator.core.target import AccessState, KeySettings, Target
+from rotator.engine.actions.limits import record_expected_limits
 from rotator.engine.observation.key_listing import list_account_keys
 from rotator.engine.observation.key_watch import compute_budget_usages, poll_key_listing
 from rotator.engine.observation.observe import observe
@@ -499,6 +500,7 @@ class ChangingLimitShop(AuditedShop):
         for share in plan.targets[0].key_shares:
             self.done["raised" if share.is_raise else "lowered"] += 1
             self.context.issuer.set_limit(share.key.hash, share.limit)
+            record_expected_limits(self.context, owner.application, {share.key.hash: share.limit})
         self.sync()
         assert max(map(self.available, owner.keys)) < self.ceiling - spent + 0.01, "not lowered"
 

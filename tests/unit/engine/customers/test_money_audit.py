@@ -11,7 +11,7 @@ FIRST = int(os.environ.get("ROTATOR_SEED", "1"))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(FIRST, FIRST + 200) if FULL else (3, 5, 29, 40))
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 200) if FULL else (3, 5, 29, 35, 40))
 def test_reports_and_limits_agree_with_the_charges_while_keys_change_hands(seed):
     shop = AuditedShop(seed)
     for _ in range(40):
