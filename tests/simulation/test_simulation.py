@@ -69,7 +69,9 @@ def test_runs_contain_enough_calls_rotations_and_faults(totals: Totals) -> None:
 
 
 @pytest.mark.full
+@pytest.mark.timeout(3600)  # in `make test-long`, only this test waits for the runs and checks them
 def test_a_thousand_runs_inject_nearly_every_fault_at_every_step(totals: Totals) -> None:
+    assert totals.failures == [], "\n\n".join(totals.failures)
     assert len(totals.empty_cells()) <= MAX_EMPTY_CELLS
 
 
