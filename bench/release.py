@@ -1,6 +1,6 @@
 """Compare the CPU time of startup and of `rotate --all` with that of the previous release.
 
-python -m bench.release [--only startup|daemon|rotations] [--baseline VERSION] [--runs 5]
+python -m bench.release [--only startup|daemon|rotations] [--baseline VERSION] [--runs N]
 
 Both versions use the installed libraries. Exits with 1 if a ratio is above its limit.
 """
@@ -36,6 +36,10 @@ from tests.compatibility.history import COMMITS, PREVIOUS, unpack
 from tests.support.paths import ROOT
 
 MAX_RATIO = 1.1
+# A start is so short that shared cores change its CPU time by up to half. With medians of five,
+# a release exceeds the limit against itself in about one comparison in ten.
+STARTUP_RUNS = 41
+ROTATION_RUNS = 5
 STARTUP_COMMANDS = (("--help",), ("status",), ("rotate", "app"), ("run", "--once"))
 
 Sample = TypeVar("Sample")
@@ -159,20 +163,28 @@ def main() -> None:
     )
     parser.add_argument("--targets", type=int, default=400, help="for `rotate --all`")
     parser.add_argument("--daemon-targets", type=int, default=STARTUP_TARGETS)
-    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument(
+        "--runs",
+        type=int,
+        help=f"default: {STARTUP_RUNS} for each start, and {ROTATION_RUNS} for `rotate --all`",
+    )
     arguments = parser.parse_args()
+    startup_runs, rotation_runs = arguments.runs or STARTUP_RUNS, arguments.runs or ROTATION_RUNS
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind, to stop the child processes.
     results = []
     with tempfile.TemporaryDirectory() as folder:
         sources = [prepare_source(unpack(arguments.baseline, Path(folder))), prepare_source(ROOT)]
-        print(f"\nCPU seconds, medians of {arguments.runs}; limit of the ratio: {MAX_RATIO}")
+        print(
+            f"\nCPU seconds, medians of {startup_runs} starts and of {rotation_runs} runs of "
+            f"`rotate --all`; limit of the ratio: {MAX_RATIO}"
+        )
         print(f"{'':28}{arguments.baseline:>10}{'current':>10}{'ratio':>8}", flush=True)
         if arguments.only in {None, "startup"}:
-            results.append(compare_startup(sources, arguments.runs))
+            results.append(compare_startup(sources, startup_runs))
         if arguments.only in {None, "daemon"}:
-            results.append(compare_daemon(sources, arguments.daemon_targets, arguments.runs))
+            results.append(compare_daemon(sources, arguments.daemon_targets, startup_runs))
         if arguments.only in {None, "rotations"}:
-            results.append(compare_rotations(sources, arguments.targets, arguments.runs))
+            results.append(compare_rotations(sources, arguments.targets, rotation_runs))
     if not all(results):
         sys.exit("a ratio is above its limit")
 
