@@ -164,7 +164,9 @@ class IntendedState:
         intended = copy.deepcopy(self)
         entries = intended.lists[event.group]
         state, plan = entries.get(event.name, ("active", "free"))
-        new = (event.state or _STATES.get(event.kind, state), event.plan or plan)
+        keeps_end = event.kind in _EMERGENCIES and state == "ended"
+        new_state = state if keeps_end else event.state or _STATES.get(event.kind, state)
+        new = (new_state, event.plan or plan)
         if entries.get(event.name) != new:
             intended.changed[event.group, event.name] = number
         entries[event.name] = new
