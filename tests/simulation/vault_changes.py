@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 FIRST_MOUNT, MOVED_MOUNT = "secret/", "moved/"
 LEDGERS = f"{FakeLedgers.prefix}targets/"
+MAX_PUT_BACKS = 60
+"""After this many, the writer is corrected. rotator replaces a deleted key at each put-back, so a
+quick writer would fill a run with thousands of versions, which the checkers read at every call."""
 
 
 class VaultChanges:
@@ -36,6 +39,7 @@ class VaultChanges:
         self._mount = self._configured_mount = FIRST_MOUNT
         self._writer: tuple[Target, float] | None = None
         self._writers_value: Any = None
+        self._put_backs = 0
         self._last_put_backs: dict[str, str] = {}
         check_write = sim.vault.on_write
 
@@ -70,13 +74,14 @@ class VaultChanges:
             self._sim.scheduler.schedule(self._writer[1], self._put_back)
 
     def _put_back(self) -> None:
-        if self._writer is None:
+        if self._writer is None or self._put_backs == MAX_PUT_BACKS:
             return
         sim, target = self._sim, self._writer[0]
         data = sim.vault.current(target.secret.path)
         if data is None or data.get(FIELD) in (None, self._writers_value):
             return
         sim.log("world", f"a pipeline puts the first key of {target.name} back")
+        self._put_backs += 1
         sim.injected += 1
         sim.checker.rotation_requests[target.name] += 1  # a running command may rotate again
         with sim.checker.operator_action():
