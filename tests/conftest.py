@@ -74,6 +74,9 @@ def pytest_itemcollected(item):
     # An earlier release comes from the git history, which `make test` must not need.
     if "released" in item.fixturenames:
         item.add_marker(pytest.mark.slow)
+    # A full run makes some tests ten times as long, while each worker gets a part of a core.
+    if tiers.FULL and not item.get_closest_marker("timeout"):
+        item.add_marker(pytest.mark.timeout(7200))
     is_fast = not (item.get_closest_marker("slow") or item.get_closest_marker("full"))
     # The first case of a costly table is a short test, and `make test-slow` runs the others.
     if is_fast and item.get_closest_marker("table"):

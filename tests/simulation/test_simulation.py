@@ -56,7 +56,6 @@ def totals() -> Totals:
     return run(range(1, SEEDS + 1), workers=(os.cpu_count() or 1) if FULL else 1)
 
 
-@pytest.mark.timeout(1200)  # the first test waits for all runs
 def test_no_seed_violates_an_invariant_and_all_runs_converge(totals: Totals) -> None:
     assert totals.failures == [], "\n\n".join(totals.failures)
     assert totals.seeds == SEEDS
@@ -69,7 +68,6 @@ def test_runs_contain_enough_calls_rotations_and_faults(totals: Totals) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.timeout(3600)  # in `make test-long`, only this test waits for the runs and checks them
 def test_a_thousand_runs_inject_nearly_every_fault_at_every_step(totals: Totals) -> None:
     assert totals.failures == [], "\n\n".join(totals.failures)
     assert len(totals.empty_cells()) <= MAX_EMPTY_CELLS
