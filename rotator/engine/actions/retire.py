@@ -495,11 +495,14 @@ def _is_served_at_configured_path(
     The action's field comes from the ledger. Write access to the ledger must not be enough to
     divert the check from the secret that applications read.
 
+    A removed target's last field counts too, because its old keys may name the path before a move.
+    It cannot keep a leaked key enabled, since rotator would never replace the key there.
+
     Args:
         version: the current version of the action's secret. It is reused if only the field differs.
     """
     target = attempt.snapshot.target
-    if not target.is_configured or target.secret == action.secret:
+    if target.secret == action.secret or (entry.compromised and not target.is_configured):
         return False
     if target.secret.path != action.secret.path:
         version = attempt.context.secrets.read(target.secret.path)

@@ -301,3 +301,43 @@ def test_a_missing_mount_at_the_configured_path_is_not_a_missing_secret() -> Non
     remove_mount(harness, PATH)
     with pytest.raises(MissingMountError):
         read_key_location(harness.context, target(), target().secret)
+
+
+def remove_target_after_a_move(*, has_mount_moved: bool) -> tuple[EngineHarness, str, str]:
+    """Rotate a target, move it to `kv/app` and remove it. Also return the old key and its value."""
+    harness = EngineHarness(targets=tuple(_both().values()))
+    harness.vault.put(SEARCH, {"OTHER": "stays"})
+    harness.run()
+    key, value = harness.served_hash(), harness.vault.current(PATH)[FIELD]
+    rotate(harness)
+    harness.vault.put("kv/app", harness.vault.current(PATH))
+    if has_mount_moved:
+        remove_mount(harness, PATH)
+    harness.targets = (target(path="kv/app"), _both()["search"])
+    harness.run()
+    configure(harness, "search")
+    return harness, key, value
+
+
+@pytest.mark.parametrize("has_mount_moved", [True, False])
+def test_an_old_key_stays_while_a_removed_target_s_last_path_serves_it(has_mount_moved) -> None:
+    harness, key, value = remove_target_after_a_move(has_mount_moved=has_mount_moved)
+    harness.vault.put("kv/app", {"OTHER": "stays", FIELD: value})
+    harness.run_for(timedelta(hours=4))
+    assert harness.account.accepts(key)
+
+    harness.vault.put("kv/app", {"OTHER": "stays", FIELD: "another value"})
+    harness.run_for(timedelta(hours=4))
+    assert not harness.account.accepts(key)
+
+
+def test_a_removed_target_s_last_path_does_not_keep_a_leaked_key_enabled() -> None:
+    harness, key, value = remove_target_after_a_move(has_mount_moved=True)
+    harness.vault.put("kv/app", {"OTHER": "stays", FIELD: value})
+    path = f"{FakeLedgers.prefix}targets/app"
+    ledger = harness.vault.current(path)
+    harness.exempt_keys.add(key)
+    leaked = {"compromised": True, "why": "compromised", "removal": "at_once"}
+    harness.vault.put(path, {**ledger, "retiring": [{**ledger["retiring"][0], **leaked}]})
+    harness.run(full=True)
+    assert not harness.account.accepts(key)
