@@ -26,6 +26,7 @@ COMMITS = {
     "0.10.0": "f9e4ab7c",
     "0.11.0": "ac70b879",
     "0.12.0": "38ff43c7",
+    "0.13.0": "f57e73ba",
 }
 """The last commit of each release, oldest first."""
 
