@@ -68,6 +68,14 @@ class KeyIssuerBench(Protocol):
         """Simulate a request with a key, which updates its last use and raises its spending."""
         ...
 
+    def apply_measured_profile(self) -> None:
+        """Give the account the delays that were measured on the real service."""
+        ...
+
+    def accepts_completions(self, key_hash: str) -> bool:
+        """Return whether an application's requests with the key would be accepted."""
+        ...
+
     def creates(self) -> int:
         """Return the number of create requests that arrived, regardless of their outcome."""
         ...
@@ -537,3 +545,48 @@ class KeyIssuerContract:
         with pytest.raises(UnauthorizedError):
             bench.issuer.whoami_management()
         assert bench.issuer.whoami(minted.secret) is not None
+
+    @pytest.mark.parametrize("revoke", ["disable_manually", "delete_manually"])
+    def test_as_measured_only_whoami_accepts_a_revoked_key_for_66_seconds(
+        self, bench: KeyIssuerBench, revoke: str
+    ) -> None:
+        bench.apply_measured_profile()
+        minted = bench.issuer.create(NewKeySpec(new_name()))
+        getattr(bench, revoke)(minted.key.hash)
+        assert not bench.accepts_completions(minted.key.hash)
+        assert all(key.disabled for key in bench.issuer.list_keys(None))
+        bench.advance(timedelta(seconds=65))
+        assert bench.issuer.whoami(minted.secret) is not None
+        bench.advance(timedelta(seconds=1))
+        assert bench.issuer.whoami(minted.secret) is None
+
+    def test_as_measured_the_delay_is_not_announced_and_a_second_revocation_does_not_extend_it(
+        self, bench: KeyIssuerBench
+    ) -> None:
+        bench.apply_measured_profile()
+        minted = bench.issuer.create(NewKeySpec(new_name()))
+        assert bench.issuer.set_disabled(minted.key.hash, True).propagation_seconds is None
+        bench.advance(timedelta(seconds=65))
+        bench.issuer.delete(minted.key.hash)
+        assert bench.issuer.whoami(minted.secret) is not None
+        bench.advance(timedelta(seconds=1))
+        assert bench.issuer.whoami(minted.secret) is None
+
+    @pytest.mark.parametrize(
+        ("seconds", "shows_use", "usage"),
+        [(39, False, 0), (40, True, 0), (239, True, 0), (240, True, 0.25)],
+    )
+    def test_as_measured_a_use_and_its_cost_appear_late_in_every_response(
+        self, bench: KeyIssuerBench, seconds: int, shows_use: bool, usage: float
+    ) -> None:
+        bench.apply_measured_profile()
+        key_hash = bench.issuer.create(NewKeySpec(new_name())).key.hash
+        bench.use(key_hash)
+        bench.advance(timedelta(seconds=seconds))
+        for key in (
+            bench.issuer.get(key_hash),
+            *bench.issuer.list_keys(None),
+            bench.issuer.set_limit(key_hash, KeyLimit(5, None, include_byok=False)),
+            bench.issuer.set_disabled(key_hash, True),
+        ):
+            assert (key.last_used_at is not None, key.usage) == (shows_use, usage)

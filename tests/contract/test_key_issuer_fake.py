@@ -13,6 +13,7 @@ from tests.contract.key_issuer_contract import KeyIssuerBench, KeyIssuerContract
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Faults, Kind, next_write
 from tests.support.fakes.issuer import FakeAccount, FakeIssuer
+from tests.support.scenarios.delays import measured_profile
 
 
 class FakeBench:
@@ -62,6 +63,12 @@ class FakeBench:
 
     def use(self, key_hash: str) -> None:
         self.account.use(key_hash)
+
+    def apply_measured_profile(self) -> None:
+        self.account.deviations = measured_profile()
+
+    def accepts_completions(self, key_hash: str) -> bool:
+        return self.account.accepts(key_hash)
 
     def creates(self) -> int:
         return self.faults.calls.count("openrouter.create")

@@ -19,6 +19,7 @@ from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
 from tests.contract.key_issuer_contract import KeyIssuerBench, KeyIssuerContract
 from tests.support.clock import ManualClock
+from tests.support.scenarios.delays import measured_profile
 
 WRITES = ("POST", "PATCH", "DELETE")
 
@@ -65,6 +66,12 @@ class SandboxBench:
 
     def use(self, key_hash: str) -> None:
         self.sandbox.account.spend(key_hash, 0.25)
+
+    def apply_measured_profile(self) -> None:
+        self.sandbox.account.deviations = measured_profile()
+
+    def accepts_completions(self, key_hash: str) -> bool:
+        return self.sandbox.account.works(key_hash)
 
     def creates(self) -> int:
         return self.sandbox.calls.count("openrouter", "POST", "*/keys")

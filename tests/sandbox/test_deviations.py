@@ -86,6 +86,13 @@ def calls_after(*disabled: bool) -> Probe:
     return probe
 
 
+def call_and_lookups_of_deleted_key(caller: Caller, clock: ManualClock) -> list[int]:
+    authorization, key = caller.create()
+    caller.account.set_deleted(key["hash"])
+    lookup = partial(status, caller.account.current_key, authorization)
+    return [status(caller.complete, authorization), *before_and_after_a_minute(clock, lookup)]
+
+
 def credits_and_call(caller: Caller, _: ManualClock) -> tuple[float, int]:
     bought = caller.account.credits(caller.management)["data"]["total_credits"]
     caller.account.total_credits = 0
@@ -188,6 +195,12 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "creator_ignored": (True, created_key_probe("creator_user_id", creator_user_id="u"), "u", None),
     "creator_hidden": (True, created_key_probe("creator_user_id", creator_user_id="u"), "u", None),
     "unreported_propagation_seconds": (60, calls_after(True), [401, 401], [200, 401]),
+    "revoked_key_lookup_lag_seconds": (
+        60,
+        call_and_lookups_of_deleted_key,
+        [401, 401, 401],
+        [401, 200, 401],
+    ),
     "enable_lag_seconds": (60, calls_after(True, False), [200, 200], [401, 200]),
     "deleted_key_activity_empty": (True, activity_of_deleted_key, 404, 200),
     "billed_by_invoice": (True, credits_and_call, (1000, 402), (0, 200)),

@@ -62,10 +62,12 @@ class Deviations:
     unreported_propagation_seconds: float = 0
     """A disabled or deleted key is accepted for this much longer than the response says."""
     propagation_seconds_missing: bool = False
-    """Responses omit the field, as all live responses that were published before the SDK had it.
+    """Responses omit the field, as all live responses published before the SDK had it."""
+    revoked_key_lookup_lag_seconds: float = field(default=0, kw_only=True)
+    """Only `GET /key` accepts a disabled or deleted key for this long.
 
-    In one of those reports, `GET /key` rejected a revoked key only after 60 to 66 seconds
-    (AlobarQuest/orchestrator, decision 0055, 2026-10-09).
+    In one report, completions failed immediately, but `GET /key` accepted a deleted key for between
+    5 and 66 seconds (AlobarQuest/orchestrator, decision 0055, 2026-10-09).
     """
     enable_lag_seconds: float = 0
     """A re-enabled key gets 401 for this long."""

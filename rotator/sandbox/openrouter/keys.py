@@ -246,6 +246,8 @@ class KeyEndpoints(AccountState):
         if not (key.disabled or key.deleted):
             unreported = self.deviations.unreported_propagation_seconds
             key.accepted_until = self._delay_end(self.propagation_seconds + unreported)
+            lookup_lag = self.deviations.revoked_key_lookup_lag_seconds
+            key.lookup_accepted_until = self._delay_end(lookup_lag)
 
     def _render_key(self, key: Key) -> dict[str, Any]:
         """Return a key as the management API shows it, after applying the deviations."""

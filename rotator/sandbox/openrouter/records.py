@@ -135,15 +135,19 @@ class Key:
     previous_limit: float | None = field(default=None, kw_only=True)
     previous_limit_until: datetime | None = field(default=None, kw_only=True)
     """The time until which `previous_limit` is still enforced, if it is the lower limit."""
+    lookup_accepted_until: datetime | None = field(default=None, kw_only=True)
+    """The time until which `GET /key` alone still accepts the key after a disable or delete."""
 
     def expired(self, now: datetime) -> bool:
         """Return whether the key has expired by `now`. A key without an expiry never does."""
         return self.expires_at is not None and self.expires_at <= now
 
-    def works(self, now: datetime) -> bool:
+    def works(self, now: datetime, *, is_lookup: bool = False) -> bool:
         """Return whether the key is accepted at this time, considering propagation delays."""
         if self.expired(now) or _is_before(now, self.rejected_until):
             return False
+        if is_lookup and _is_before(now, self.lookup_accepted_until):
+            return True
         return not (self.deleted or self.disabled) or _is_before(now, self.accepted_until)
 
     def visible(self, now: datetime) -> bool:

@@ -46,7 +46,7 @@ class SpendingEndpoints(AccountState):
     def current_key(self, authorization: str | None) -> dict[str, Any]:
         """GET /key: return the key with which the request is authenticated."""
         with self._lock:
-            key = self._authenticate(authorization)
+            key = self._authenticate(authorization, is_lookup=True)
             if key.management and self.deviations.key_lookup_refuses_management_keys:
                 raise ApiError(401, "User not found.")
             if not key.management and self.deviations.key_lookup_refuses_ordinary_keys:

@@ -146,7 +146,7 @@ class AccountState:
             other.opted_out.discard(hash_)
         policy.assigned.add(hash_)
 
-    def _authenticate(self, authorization: str | None) -> Key:
+    def _authenticate(self, authorization: str | None, *, is_lookup: bool = False) -> Key:
         """Return the key in an Authorization header. Raise a 401 or 403 if it is not accepted."""
         scheme, _, plaintext = (authorization or "").partition(" ")
         if scheme.lower() != "bearer" or not plaintext:
@@ -155,7 +155,7 @@ class AccountState:
         if key is not None and key.expired(self.now()) and not key.deleted:
             # Seen live: mhmzdev/hisab-whatsapp, GH-27-failure-replies-error-codes.md.
             raise ApiError(401, "API key expired.")
-        if key is None or not key.works(self.now()):
+        if key is None or not key.works(self.now(), is_lookup=is_lookup):
             raise ApiError(401, "User not found.")
         if self._exceeds_max_lifetime(key):
             raise ApiError(403, "This API key exceeds the maximum lifetime that the account allows")

@@ -16,6 +16,7 @@ from rotator.core.spending.activity import ActivityCounts, ActivityRow
 from rotator.core.spending.usage import SpendAmount
 from rotator.errors import RejectedError, TooLargeError, TransientError, UnauthorizedError
 from rotator.ports import MintedKey
+from rotator.sandbox.openrouter import Deviations
 from rotator.secret import Secret
 from tests.support.fakes.faults import Faults
 
@@ -46,6 +47,8 @@ class FakeAccount:
         credit: the remaining credits.
         limited_at: when each key's limit was last set, by hash.
         free_request_days: by hash, the days of the requests that `use_unreported` has made.
+        deviations: the sandbox's switches, such as `measured_profile()`. The fake has the delays
+            of `GET /key` and of `use`. It enforces no limit, and announces no propagation time.
         on_make: called with the specification before a key is created.
         on_disable: called with the hash before a key is disabled.
         on_enable: called with the hash before a key is enabled.
@@ -71,10 +74,13 @@ class FakeAccount:
     credit: float | None = None
     limited_at: dict[str, datetime] = field(default_factory=dict)
     free_request_days: dict[str, set[date]] = field(default_factory=dict)
+    deviations: Deviations = field(default_factory=Deviations)
     on_make: Callable[[NewKeySpec], None] = lambda _: None
     on_disable: Callable[[str], None] = lambda _: None
     on_enable: Callable[[str], None] = lambda _: None
     on_delete: Callable[[str], None] = lambda _: None
+    _before_revocation: dict[str, tuple[datetime, IssuedKey]] = field(default_factory=dict)
+    _before_uses: dict[str, list[tuple[datetime, IssuedKey]]] = field(default_factory=dict)
 
     def make(self, new: NewKeySpec) -> MintedKey:
         """Create a key."""
@@ -108,6 +114,8 @@ class FakeAccount:
 
     def change(self, key_hash: str, **fields: object) -> IssuedKey:
         """Set fields of a key directly, without validation or callbacks."""
+        if fields.get("disabled"):
+            self._begin_revocation(key_hash)
         self.keys[key_hash] = replace(self.keys[key_hash], **fields)  # type: ignore[arg-type]
         return self.keys[key_hash]
 
@@ -137,9 +145,40 @@ class FakeAccount:
         """Delete a key. Deleting a key that does not exist succeeds."""
         if key_hash in self.keys:
             self.on_delete(key_hash)
+            self._begin_revocation(key_hash)
             del self.keys[key_hash]
             self.guardrails.pop(key_hash, None)
             self.deleted.append(key_hash)
+
+    def _begin_revocation(self, key_hash: str) -> None:
+        """Start the delay of `GET /key`, unless an earlier revocation has started it."""
+        if not self.keys[key_hash].disabled:
+            self._before_revocation[key_hash] = (self.now(), self.keys[key_hash])
+
+    def _is_within(self, seconds: float, since: datetime) -> bool:
+        """Return whether a delay still lasts. A delay of 0 is immune to a clock set back."""
+        return bool(seconds) and self.now() < since + timedelta(seconds=seconds)
+
+    def look_up(self, key_hash: str) -> IssuedKey | None:
+        """Return a key as `GET /key` sees it, which can be its state before a revocation."""
+        if key_hash in self._before_revocation:
+            revoked_at, key = self._before_revocation[key_hash]
+            if self._is_within(self.deviations.revoked_key_lookup_lag_seconds, revoked_at):
+                return key
+        return self.keys.get(key_hash)
+
+    def as_reported(self, key: IssuedKey) -> IssuedKey:
+        """Return a key as the management API shows it, without the uses that still lag."""
+        for used_at, before in reversed(self._before_uses.get(key.hash, ())):
+            if self._is_within(self.deviations.spending_lag_seconds, used_at):
+                key = replace(key, usage=before.usage)
+            if self._is_within(self.deviations.last_used_at_lag_seconds, used_at):
+                key = replace(key, last_used_at=before.last_used_at)
+        return key
+
+    def get(self, key_hash: str) -> IssuedKey | None:
+        """Return a key as the management API shows it, or None if the key does not exist."""
+        return self.as_reported(self.keys[key_hash]) if key_hash in self.keys else None
 
     def attached(self, kind: AttachmentKind) -> dict[str, frozenset[Attachment]]:
         """Return the attachments of one kind, by key hash."""
@@ -252,6 +291,8 @@ class FakeAccount:
 
     def use(self, key_hash: str, spent: float = 0.25) -> IssuedKey:
         """Simulate a request by an application: update the key's usage and `last_used_at`."""
+        if self.deviations.spending_lag_seconds or self.deviations.last_used_at_lag_seconds:
+            self._before_uses.setdefault(key_hash, []).append((self.now(), self.keys[key_hash]))
         usage = (self.keys[key_hash].usage or 0.0) + spent
         return self.change(key_hash, last_used_at=self.now(), usage=usage)
 
@@ -286,12 +327,21 @@ class FakeAccount:
             operation = f"list keys of workspace {workspace or ''}".rstrip()
             status = 404 if workspace else 400
             raise RejectedError("openrouter", operation, "no such workspace", status=status)
-        return tuple(key for key in self.keys.values() if key.workspace_id == workspace)
+        return tuple(
+            self.as_reported(key) for key in self.keys.values() if key.workspace_id == workspace
+        )
 
     def accepts(self, key_hash: str) -> bool:
         """Return whether a request with the key would be accepted."""
-        key = self.keys.get(key_hash)
-        if key is None or key.disabled or key_hash in self.rejected_keys:
+        return self._is_valid(self.keys.get(key_hash))
+
+    def accepts_lookup(self, key_hash: str) -> bool:
+        """Return whether `GET /key` would accept the key, which can outlast a revocation."""
+        key = self.look_up(key_hash)
+        return self.accepts(key_hash) if key is self.keys.get(key_hash) else self._is_valid(key)
+
+    def _is_valid(self, key: IssuedKey | None) -> bool:
+        if key is None or key.disabled or key.hash in self.rejected_keys:
             return False
         expired = key.expires_at is not None and key.expires_at <= self.now()
         return not (expired or self.exceeds_max_lifetime(key))
@@ -327,28 +377,28 @@ class FakeIssuer:
         return self._call("workspaces", self.account.list_workspaces)
 
     def get(self, key_hash: str) -> IssuedKey | None:
-        return self._call("get", lambda: self.account.keys.get(key_hash))
+        return self._call("get", lambda: self.account.get(key_hash))
 
     def set_disabled(self, key_hash: str, disabled: bool) -> IssuedKey:
         def read_back() -> tuple[IssuedKey] | None:
-            key = self.account.keys.get(key_hash)
+            key = self.account.get(key_hash)
             return (key,) if key is not None and key.disabled is disabled else None
 
         return self._call(
             "disable" if disabled else "enable",
-            lambda: self.account.set_disabled(key_hash, disabled),
+            lambda: self.account.as_reported(self.account.set_disabled(key_hash, disabled)),
             is_write=True,
             read_back=read_back,
         )
 
     def set_limit(self, key_hash: str, limit: KeyLimit) -> IssuedKey:
         def read_back() -> tuple[IssuedKey] | None:
-            key = self.account.keys.get(key_hash)
+            key = self.account.get(key_hash)
             return (key,) if key is not None and limit.matches_key(key) else None
 
         return self._call(
             "limit",
-            lambda: self.account.set_limit(key_hash, limit),
+            lambda: self.account.as_reported(self.account.set_limit(key_hash, limit)),
             is_write=True,
             read_back=read_back,
         )
@@ -364,12 +414,12 @@ class FakeIssuer:
     def whoami(self, secret: Secret) -> KeySelfInfo | None:
         def identify() -> KeySelfInfo | None:
             key_hash = secret.sha256()
-            key = self.account.keys.get(key_hash)
+            key = self.account.look_up(key_hash)
             if key is not None and self.account.exceeds_max_lifetime(key):
                 raise RejectedError(
                     "openrouter", "check key", "exceeds the maximum lifetime", status=403
                 )
-            if not self.account.accepts(key_hash):
+            if not self.account.accepts_lookup(key_hash):
                 return None
             expires_at = key.expires_at if key is not None else None
             kinds = {policy.kind for policy in self.account.policies_of(key_hash)}

@@ -1,12 +1,21 @@
-"""The delays that have been measured on the real OpenRouter. `Deviations` names the source."""
+"""OpenRouter as others have measured it. `Deviations` names the sources."""
 
 from __future__ import annotations
 
 from rotator.sandbox.openrouter import Deviations
 
 
-def measured_delays() -> Deviations:
-    """Return the longest delays. `last_used_at` was not measured, and lags like the spending."""
+def measured_profile() -> Deviations:
+    """Return the `deviations` for the sandbox's account or a `FakeAccount`.
+
+    Each delay is the longest that the reports allow.
+    """
     return Deviations(
-        spending_lag_seconds=40, raised_limit_lag_seconds=25, last_used_at_lag_seconds=40
+        propagation_seconds_missing=True,
+        revoked_key_lookup_lag_seconds=66,
+        # In one report, spending was incomplete after a minute, and exact three minutes later.
+        spending_lag_seconds=240,
+        raised_limit_lag_seconds=25,
+        # This delay was not measured, so it is the usual delay of spending.
+        last_used_at_lag_seconds=40,
     )

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.sandbox.openrouter import ApiError, key_hash
-from tests.support.scenarios.delays import measured_delays
+from tests.support.scenarios.delays import measured_profile
 from tests.support.scenarios.unmanaged import monitor_unmanaged_keys
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "instant_sleep")
@@ -25,7 +25,7 @@ plan.credit = { prepaid = true }
 
 @pytest.fixture
 def account(stand):
-    stand.sandbox.account.deviations = measured_delays()
+    stand.sandbox.account.deviations = measured_profile()
     stand.sandbox.account.completion_cost = 0
     return stand.sandbox.account
 
@@ -70,7 +70,7 @@ def test_spending_that_appears_after_a_rotation_counts_toward_the_limit(
     assert stand.issued()[old]["usage"] == 0
     assert request_status(account, stand.value()) == 200
     account.spend(stand.served(), 2)
-    run_after(stand, seconds=40)
+    run_after(stand, seconds=account.deviations.spending_lag_seconds)
     assert request_status(account, stand.value()) == 403
     # The drain takes the late spending for a use, and counts from the run that records it.
     for hours in (1, 25, 73):
@@ -104,7 +104,7 @@ def test_the_rule_disables_a_key_once_its_spending_appears_and_a_raise_enables_i
     account.spend(key_hash(key), 60)
     call(stand, "keys", "limit", "--default", "50/day", "--over-limit", "disable", "--yes")
     assert request_status(account, key) == 200
-    run_after(stand, seconds=40)
+    run_after(stand, seconds=account.deviations.spending_lag_seconds)
     assert request_status(account, key) == 401
     call(stand, "keys", "limit", "--default", "100/day", "--over-limit", "disable", "--yes")
     run_after(stand, seconds=1)

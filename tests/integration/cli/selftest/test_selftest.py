@@ -28,7 +28,7 @@ from tests.support.docs.markdown import FENCE, first_column, part
 from tests.support.network.loopback import CERTIFICATE
 from tests.support.network.obstacles import Proxy, Tls
 from tests.support.paths import ROOT
-from tests.support.scenarios.delays import measured_delays
+from tests.support.scenarios.delays import measured_profile
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.usefixtures("instant_sleep")
@@ -221,7 +221,7 @@ def test_by_default_the_check_of_last_used_at_ends_in_three_minutes_if_requests_
 
 
 def test_the_measured_delays_a_slow_model_and_one_429_fail_no_check(stand: Stand, monkeypatch):
-    stand.sandbox.account.deviations = measured_delays()
+    stand.sandbox.account.deviations = measured_profile()
     stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, path="*/completions", retry_after=20))
     send = OpenRouterClient.send
     tokens = []
