@@ -24,6 +24,7 @@ from rotator.cli.common.outcome_output import (
     results_exit_code,
     served_key_json_fields,
     warn_about_files,
+    warn_about_outages,
 )
 from rotator.cli.common.session import (
     complete_target,
@@ -174,6 +175,9 @@ def rotate(
     if as_json:
         print_json({"targets": [_outcome_json(outcome) for outcome in result.outcomes]})
         warn_about_files(result.outcomes)
+        warn_about_outages(
+            other for outcome in result.outcomes for other in (outcome, *outcome.elsewhere)
+        )
     else:
         _print_deliveries(result.outcomes, printed_details)
         print_next_steps(result.outcomes)

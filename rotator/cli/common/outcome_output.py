@@ -54,9 +54,7 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
     Args:
         with_details: whether to print each outcome's detail too, which has the cause of a failure.
     """
-    without_hooks: list[str] = []
-    is_in_file = False
-    is_cut_off = False
+    outcomes = tuple(outcomes)
     for outcome in outcomes:
         delivery = outcome.delivery
         if delivery is not None:
@@ -72,24 +70,34 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
             if delivery.was_pushed:
                 echo(f"The push command of {outcome.name} received {key}.")
             warn_about_files([outcome])
-            if _needs_manual_restart(outcome):
-                without_hooks.append(outcome.name)
-                is_in_file |= delivery.is_in_file
-                is_cut_off |= bool(outcome.keys)
         if with_details and outcome.detail:
             print_detail(outcome)
         if outcome.keys and delivery is not None and delivery.has_failed:
             warn(f"{outcome.name} may still use a revoked key, so its requests may be rejected.")
-    if without_hooks:
-        # Applications usually poll Vault, and scripts expect a silent standard error.
-        report = warn if is_in_file else print_terminal_hint
-        report(_format_restart_advice(without_hooks, is_cut_off=is_cut_off))
+    _print_restart_advice(outcomes)
 
 
-def _format_restart_advice(names: list[str], *, is_cut_off: bool) -> str:
+def warn_about_outages(outcomes: Iterable[Outcome]) -> None:
+    """With --json, print which applications need a restart because their keys were revoked."""
+    _print_restart_advice(outcome for outcome in outcomes if outcome.keys)
+
+
+def _print_restart_advice(outcomes: Iterable[Outcome]) -> None:
+    waiting = list(filter(_needs_manual_restart, outcomes))
+    if not waiting:
+        return
+    names = [outcome.name for outcome in waiting]
+    in_file = [outcome.delivery.is_in_file for outcome in waiting if outcome.delivery]
+    is_cut_off = any(outcome.keys for outcome in waiting)
     verb, application = ("has", "it") if len(names) == 1 else ("have", "each application")
     impact = " Its requests fail until then." if is_cut_off else ""
-    return (
+    if is_cut_off and not all(in_file):
+        impact += (
+            " A Vault Agent or secrets operator must fetch the new key before a restart helps."
+        )
+    # Applications usually poll Vault, and after routine work, scripts expect no standard error.
+    report = warn if is_cut_off or any(in_file) else print_terminal_hint
+    report(
         f"{format_names(names)} {verb} no restart command: restart {application}, unless it "
         f"reloads its key.{impact}"
     )

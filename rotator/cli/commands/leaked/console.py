@@ -10,7 +10,7 @@ import click
 
 from rotator.cli.commands.leaked.input_reader import discard_late_input
 from rotator.cli.commands.leaked.report import print_stop_result
-from rotator.cli.common.outcome_output import print_deliveries
+from rotator.cli.common.outcome_output import print_deliveries, warn_about_outages
 from rotator.cli.common.session import interruptible_prompt
 from rotator.cli.output import echo, escape_controls, print_failure, warn, wrap_prompt
 from rotator.core.formatting import short_hash
@@ -140,7 +140,9 @@ class LeakConsole:
 
     def print_deliveries(self, outcomes: Sequence[Outcome]) -> None:
         """Print where the new keys were delivered. With --json, the document has the problems."""
-        if not self.as_json:
+        if self.as_json:
+            warn_about_outages(outcomes)
+        else:
             print_deliveries(outcomes, with_details=True)
 
     def print_file_notes(self, notes: Sequence[str]) -> None:
