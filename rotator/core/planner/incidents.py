@@ -7,14 +7,19 @@ import shlex
 from rotator.core.formatting import format_configured_limit, short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, ServedKey
-from rotator.core.model.actions import Finding, Plan, RotateKey, SetKeyLimit, UpdateLedger
+from rotator.core.model.actions import (
+    Finding,
+    Plan,
+    RollBackKey,
+    RotateKey,
+    SetKeyLimit,
+    UpdateLedger,
+)
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.exemptions import EndExemptions
 from rotator.core.spending.restored_limit import check_restored_limit
-from rotator.core.target import AccessState
-
-_RESTART_ADVICE = "Restart any application that still uses that key."
+from rotator.core.target import AccessState, HookEvent
 
 
 def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
@@ -33,10 +38,12 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
             plan.reason is Reason.PUT_BACK
         ):
             return _check_put_back(snapshot, key)
-        case RotateKey() if served is not None and _has_failed_unexpectedly(snapshot, plan.reason):
+        case RotateKey() | RollBackKey() if served and _has_failed_unexpectedly(
+            snapshot, plan.reason
+        ):
             detail = (
                 f"{plan.reason.meaning} rotator has replaced that key, {short_hash(served.hash)}. "
-                f"{_RESTART_ADVICE}"
+                f"{_advise_restart(snapshot)}"
             )
             return Finding(plan.reason, detail, served.hash)
         case RotateKey() if served is None:
@@ -53,13 +60,20 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
     return None
 
 
+def _advise_restart(snapshot: Snapshot) -> str:
+    """Return which applications an operator must restart after an invalid key was served."""
+    if any(not hook.is_push for hook in snapshot.select_hooks(HookEvent.PUBLISHED)):
+        return "An application that the target's hooks do not restart may still use that key."
+    return "Restart any application that still uses that key."
+
+
 def _check_put_back(snapshot: Snapshot, key: ServedKey) -> Finding | None:
     """Return the incident for an old key that was written back, unless it only refilled the field."""
     target = snapshot.target
     if key.delete_claimed or (key.compromised and key.disable_claimed):
         detail = (
             f"The old key {short_hash(key.hash)}, which rotator had disabled or deleted, was written "
-            f"back into {target.secret}. Correct the deployment that wrote it. {_RESTART_ADVICE}"
+            f"back into {target.secret}. Correct the deployment that wrote it. {_advise_restart(snapshot)}"
         )
     elif snapshot.served is not None:
         # If the key does not work, the next plan finds that out, and reports it with its own advice.

@@ -69,7 +69,12 @@ from rotator.core.model.actions import (
     UpdateLedger,
 )
 from rotator.core.model.request import RollbackSelection
-from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, ObservedLedger, Snapshot
+from rotator.core.model.snapshot import (
+    MAX_CLOCK_SKEW,
+    VAULT_CLOCK_RESOLUTION,
+    ObservedLedger,
+    Snapshot,
+)
 from rotator.core.model.untracked_keys import (
     check_untracked_keys,
     find_untracked_keys,
@@ -137,11 +142,15 @@ _REQUESTED_REASONS = EMERGENCY_REASONS | {Reason.REQUESTED, Reason.OVERWRITE_FOR
 
 _RETIREMENT_BLOCKING_REASONS = frozenset(
     {Reason.DISABLED_BY_HAND, Reason.WRONG_ACCOUNT, Reason.TOO_MANY_DEAD}
+    | {Reason.GONE, Reason.DISABLED, Reason.EXPIRED, Reason.PUT_BACK_COMPROMISED}
 )
 """Problems with the served key that also block the routine removal of old keys.
 
 Applications may have fallen back to an old key while the served key does not work.
 """
+
+_CONTESTED_KEY_INTERVAL = timedelta(minutes=15)
+"""How old a contested target's newest key must be before a repair creates another."""
 
 _MAX_DISABLE_IN_FLIGHT = timedelta(days=2)
 """How long a claimed disable may still reach OpenRouter.
@@ -479,10 +488,46 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
             wake_at = min(renewal, wake_at or renewal)  # From then on, the hold may need attention.
         return Plan(blocker.reason, findings=findings, wake_at=wake_at)
     is_unusable = replace_reason is not None or reason is Reason.PUT_BACK_COMPROMISED
-    if is_unusable and not is_requested and (rollback := _plan_auto_rollback(snapshot)):
+    wait = None if is_requested else _plan_contested_wait(snapshot, reason)
+    # A failure may be the rollback's own, so prefer a rotation to repeating it, if one can start.
+    may_roll_back = not is_requested and (snapshot.ledger.failure is None or wait is not None)
+    if is_unusable and may_roll_back and (rollback := _plan_auto_rollback(snapshot)):
         return replace(rollback, reason=reason)
     urgent = replace_reason is not None or reason in EMERGENCY_REASONS or reason is Reason.EXPIRING
-    return _plan_new_key(snapshot, reason, urgent=urgent)
+    rotation = _plan_new_key(snapshot, reason, urgent=urgent)
+    # The rotation's lookups come first, because they show whether a leaked key still works.
+    return wait if wait is not None and rotation.action is not None else rotation
+
+
+def _plan_contested_wait(snapshot: Snapshot, reason: Reason) -> Plan | None:
+    """Return an idle plan if a contested target's newest key is too young for another, or None.
+
+    A frequent writer pushes the displaced key out of the secret's history, so each poll would create
+    a key. The wait neither keeps a leaked key working, nor lets a working key expire.
+    """
+    served = snapshot.served
+    if served is None or not check_field_contested(snapshot):
+        return None
+    now = snapshot.vault_now
+    keys = (served, *(entry for entry in snapshot.ledger.retiring if not entry.never_served))
+    # A key that a wrong clock has dated in the future must not prolong the outage.
+    times = [
+        key.minted_at for key in keys if key.minted_at and key.minted_at <= now + MAX_CLOCK_SKEW
+    ]
+    if not times or (until := max(times) + _CONTESTED_KEY_INTERVAL) <= now:
+        return None
+    would_expire = served.expires_at is not None and served.expires_at <= until + MAX_CLOCK_SKEW
+    if snapshot.is_key_valid(served.hash) and (
+        would_expire or is_compromised(snapshot, served.hash)
+    ):
+        return None
+    detail = (
+        f"Because the target is contested, rotator creates no key before {until:%H:%M:%S} UTC. "
+        f"To create one now, run `rotator rotate {snapshot.target.name}`."
+    )
+    others = (found for found in _collect_standing_findings(snapshot) if found.reason is not reason)
+    wake_at = snapshot.now + (until - now) + VAULT_CLOCK_RESOLUTION
+    return Plan(reason, findings=(Finding(reason, detail, served.hash), *others), wake_at=wake_at)
 
 
 def _plan_not_due(snapshot: Snapshot, due_at: datetime | None) -> Plan:
@@ -524,8 +569,8 @@ def _plan_auto_rollback(snapshot: Snapshot) -> Plan | None:
         if entry.why is Reason.PUT_ASIDE and not entry.has_removal_claim
         if not is_compromised(snapshot, entry.hash)
     ]
-    if not displaced or not snapshot.may_read_values or snapshot.ledger.failure is not None:
-        return None  # the failure may be this rollback's, so rotate instead of repeating it
+    if not displaced or not snapshot.may_read_values:
+        return None
     latest = max(displaced, key=RetiringKey.get_serving_order)
     rollback = plan_rollback(snapshot, RollbackSelection(latest.hash))
     is_disabled = isinstance(rollback.action, RollBackKey) and rollback.action.enable

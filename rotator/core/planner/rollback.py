@@ -30,7 +30,10 @@ MAX_ROLLBACK_VERSIONS = 100
 """Maximum number of older versions of the secret that are searched for an old key's value."""
 
 _VERSION_BATCH_SIZE = 10
-"""Number of versions to read per planning round. The key is usually in one of the newest."""
+"""Number of versions to read first, because the key is usually in one of the newest.
+
+All others are read together, because a plan has only a few rounds of observations.
+"""
 
 _MAYBE_SERVED_REASONS = frozenset({Reason.ORPHANED, Reason.MAYBE_SERVED})
 """Reasons of retiring keys that may never have been served. Such keys are chosen last."""
@@ -160,9 +163,9 @@ def _find_version_with_key(
     for version in candidates:
         if snapshot.version_digests.get(version) == entry.value_sha256:
             return version, ()
-    return None, tuple(
-        version for version in candidates if version not in snapshot.version_digests
-    )[:_VERSION_BATCH_SIZE]
+    unread = tuple(version for version in candidates if version not in snapshot.version_digests)
+    first_batch = tuple(version for version in unread if version > newest - _VERSION_BATCH_SIZE)
+    return None, first_batch or unread
 
 
 def _format_rotate_hint(snapshot: Snapshot) -> str:
