@@ -275,7 +275,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The key of {{ $labels.target }} belongs to a different account than the management key
+          summary: The key of {{ $labels.target }} was recently deleted, or belongs to a different account than the management key
           description: The key is not rotated. If many targets are affected, the management key is probably the wrong one.
           runbook_url: docs/runbook.md#rotatorwrongaccount
       - alert: RotatorTargetNeedsAttention

@@ -535,7 +535,7 @@ class DaemonConfig(ConfigTable):
     )
     """If more served keys than this are invalid (disabled, deleted or expired) at the same time,
     rotator replaces none of them. Give a number or a percentage of all targets. The threshold is
-    never lower than 3.
+    never lower than 3. Keys that stay disabled under `on_disabled = "hold"` do not count.
     """
 
 

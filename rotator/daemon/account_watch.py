@@ -140,11 +140,14 @@ class AccountWatcher:
         if context.rate_limiter.unsynced_writes()[1]:
             sync_write_count(context)
         blocked_reason, started_at = context.rate_limiter.blocked_reason(), state.clock.monotonic()
+        snapshots = state.registry.snapshots()
         # While writes are blocked, list at every poll, to notice soon that the key works again.
         if started_at < self._next_listing_at and blocked_reason is None:
+            # A large account's next listing is minutes away, and these applications may be failing.
+            for snapshot in filter(context.fleet.missing_keys.needs_retest, snapshots):
+                self._reconciler.enqueue(snapshot.target.name)
             self.key_rule_job.continue_pending()
             return
-        snapshots = state.registry.snapshots()
         context = self._refresh_identity_if_untracked(context, snapshots)
         try:
             listing, changed_targets = poll_key_listing(context, snapshots)

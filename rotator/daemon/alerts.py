@@ -23,6 +23,11 @@ from rotator.core.model.incidents import build_incident_alerts
 from rotator.core.model.liveness import advise_on_rejected_reload
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.lost_limit import build_lost_limit_alerts
+from rotator.core.planner.mass_replacement import (
+    advise_mass_replacement,
+    is_blocked_by_max_dead,
+    with_shared_advice,
+)
 from rotator.core.reasons import Reason
 from rotator.core.rules.unused_key import build_unused_key_alerts
 from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
@@ -50,6 +55,8 @@ def collect_alerts(
     roster_warnings: Mapping[str, str],
     account: AccountReport,
     store_title: str,
+    *,
+    will_retest: bool = False,
 ) -> dict[str, AlertSet]:
     """Return the alerts that the daemon and a single run have in common, by subject.
 
@@ -60,8 +67,17 @@ def collect_alerts(
         reports: the last report of each target, by name.
         roster_warnings: maps the text of each warning about a customer list to its stable id.
         store_title: what messages call the store.
+        will_retest: whether to leave out a target whose key was probably just deleted, because this
+            process will find that out, and replace the key.
     """
     now = context.clock.now()
+    blocked = (name for name, report in reports.items() if _awaits_replacement(context, report))
+    advice = advise_mass_replacement(blocked, is_notification=True)
+    reports = {
+        name: report
+        for name, report in reports.items()
+        if not (will_retest and context.fleet.missing_keys.is_probably_deleted(report.snapshot))
+    }
     warnings = {name: text for text, name in roster_warnings.items()}
     unreadable = {name: text for name, text in warnings.items() if name.endswith(UNREADABLE_SUFFIX)}
     roster_alerts = {name: text for name, text in warnings.items() if name not in unreadable}
@@ -77,13 +93,28 @@ def collect_alerts(
         **collect_audit_alerts(context),
         **collect_incident_alerts(context),
         **account.build_alerts(),
-        **dict(collect_target_alerts(reports, context.rate_limiter.blocked_reason())),
+        **dict(collect_target_alerts(reports, context.rate_limiter.blocked_reason(), advice)),
     }
+
+
+def _awaits_replacement(context: Context, report: ReconcileReport) -> bool:
+    """Return whether only `max_dead` blocks a target's repair, or will at its next reconcile.
+
+    The first notification can precede some of those reconciles, but its command must be complete.
+    """
+    status = report.status
+    if is_blocked_by_max_dead(status):
+        return True
+    if not context.fleet.dead_keys.is_counted(report.target.name):
+        return False
+    is_deleted = context.fleet.missing_keys.is_probably_deleted(report.snapshot)
+    return status.hold is None and (is_deleted or not status.problem_reasons)
 
 
 def collect_target_alerts(
     reports: Mapping[str, ReconcileReport],
     management_key_error: str | None,
+    max_dead_advice: str = "",
 ) -> Iterator[tuple[str, AlertSet]]:
     """Yield each target's name and current alerts, based on its last reconcile report.
 
@@ -93,9 +124,10 @@ def collect_target_alerts(
 
     Args:
         management_key_error: why OpenRouter rejects the management key, or None.
+        max_dead_advice: the next step for all targets that `max_dead` blocks.
     """
     for name, report in reports.items():
-        status = report.status
+        status = with_shared_advice(report.status, max_dead_advice)
         plan = report.plan
         snapshot = report.snapshot
         if (

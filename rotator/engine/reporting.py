@@ -124,7 +124,7 @@ def _may_continue(snapshot: Snapshot, findings: tuple[Finding, ...], problem: Fi
     served = snapshot.served
     if reason not in REJECTED_KEY_REASONS or served is None or served.hash != key:
         return False
-    return not (snapshot.served_key_accepted or snapshot.is_key_valid(served.hash))
+    return not snapshot.is_key_valid(served.hash)
 
 
 def _choose_level(snapshot: Snapshot, plan: Plan, finding: Finding) -> int:

@@ -20,6 +20,11 @@ from rotator.config import Config
 from rotator.core.formatting import format_names, format_time_until, pluralize
 from rotator.core.model.account_problems import ProblemKind
 from rotator.core.model.alerts import AlertSeverity
+from rotator.core.planner.mass_replacement import (
+    advise_mass_replacement,
+    is_blocked_by_max_dead,
+    with_shared_advice,
+)
 from rotator.core.reasons import TargetState
 from rotator.core.target import AccessState, CustomerRef
 from rotator.errors import UnauthorizedError
@@ -146,7 +151,7 @@ def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None
     """Print the targets' findings and failures. Targets with the same note share one line."""
     names_by_sentence: dict[str, tuple[str, ...]] = {}
     for row in rows:
-        status = row.view
+        status = with_shared_advice(row.view)
         sentences = list_notes(status)
         if status.failure is not None:
             sentences.append(f"failing {format_failure(status, status.failure, now)}")
@@ -166,6 +171,8 @@ def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None
         echo(note)
     if notes[max_notes:]:
         echo(f"... and {len(notes) - max_notes} more, see --all")
+    if blocked := [row.target.name for row in rows if is_blocked_by_max_dead(row.view)]:
+        echo(advise_mass_replacement(blocked))
 
 
 def print_groups(groups: Iterable[GroupSummary], command: str) -> None:

@@ -396,6 +396,18 @@ def find_invalid_reason(key: IssuedKey | None, now: datetime) -> Reason | None:
     return Reason.DISABLED if key.disabled else None
 
 
+def diagnose_key(key: IssuedKey | None, now: datetime, *, is_accepted: bool) -> Reason | None:
+    """Return a key's problem, from its record and from whether ``GET /key`` has accepted the key.
+
+    That test passes for about a minute after a revocation, although requests to models fail at once.
+    So the record decides if the management key can see one. A key without a record that is still
+    accepted is `WRONG_ACCOUNT`: it was either just deleted, or belongs to another account.
+    """
+    if key is None and is_accepted:
+        return Reason.WRONG_ACCOUNT
+    return find_invalid_reason(key, now)
+
+
 def intern_value(value: HashableT) -> HashableT:
     """Return a recently interned instance that equals the value, or else the value itself."""
     return cast("HashableT", _get_cached_instance(value))

@@ -19,7 +19,7 @@ from typing import Any
 
 from rotator.core.keys.attachments import Attachment
 from rotator.core.keys.marker import KeyMarker, parse_marker
-from rotator.core.keys.model import EMPTY_MAPPING, IssuedKey, find_invalid_reason
+from rotator.core.keys.model import EMPTY_MAPPING, IssuedKey, diagnose_key, find_invalid_reason
 from rotator.core.ledger.model import (
     Claim,
     Hold,
@@ -508,6 +508,13 @@ class Snapshot:
         """Return whether the key was observed enabled and unexpired. False if it is unobserved."""
         lookup = self.find_lookup(key_hash)
         return lookup is not None and find_invalid_reason(lookup.key, self.earliest_now) is None
+
+    def find_served_key_problem(self, now: datetime) -> Reason | None:
+        """Return the served key's diagnosis, or None if the key is valid or was not observed."""
+        lookup = self.find_lookup(self.served.hash) if self.served is not None else None
+        if lookup is None:
+            return None
+        return diagnose_key(lookup.key, now, is_accepted=bool(self.served_key_accepted))
 
     def has_version_changed(self) -> bool:
         """Return whether the secret's version or value differs from what the ledger recorded.

@@ -15,7 +15,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import (
     ForeignValue,
@@ -55,6 +55,11 @@ from rotator.core.rules.desired_state import compute_desired_state, is_compromis
 from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.scheduling.schedule import get_rotation_period
 from rotator.core.target import AccessState, OnDisabledAction
+
+MISSING_KEY_ADVICE = (
+    "Requests with a deleted key fail, and rotator can replace that key about a minute after the "
+    "deletion. If nobody deleted the key, use a management key of the key's account."
+)
 
 
 def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
@@ -489,25 +494,18 @@ def diagnose_served_key(snapshot: Snapshot) -> tuple[Reason | None, Plan | None]
         snapshot.ledger, snapshot.target, snapshot.earliest_now
     ):
         return None, Plan.from_blocker(access_expired)
-    reason = find_invalid_reason(lookup.key, snapshot.earliest_now)
+    reason = snapshot.find_served_key_problem(snapshot.earliest_now)
     if reason is None:
         return None, None
-    # To a management key of the wrong account, every key looks deleted. So test the served key
-    # itself before replacing it.
     if snapshot.may_read_values and snapshot.secret.value is None:
         return None, Plan(reason, needs=(NeedSecretValue(),))
-    if snapshot.may_read_values and snapshot.served_key_accepted is None:
+    # To a management key of the wrong account, every key looks deleted. So test the served key
+    # itself before replacing it.
+    if reason is Reason.GONE and snapshot.may_read_values and snapshot.served_key_accepted is None:
         return None, Plan(reason, needs=(NeedServedKeyProbe(),))
-    if snapshot.served_key_accepted:
-        return None, Plan.from_blocker(Finding(Reason.WRONG_ACCOUNT, "", served.hash))
-    if too_many := check_too_many_invalid_keys(snapshot):
-        return None, Plan.from_blocker(too_many)
-    waits_for_operator = snapshot.target.policy.on_disabled is OnDisabledAction.HOLD
-    if (
-        reason is Reason.DISABLED
-        and waits_for_operator
-        and not _was_replaced_before_restore(snapshot, served)
-    ):
+    if reason is Reason.WRONG_ACCOUNT:
+        return None, Plan.from_blocker(Finding(reason, MISSING_KEY_ADVICE, served.hash))
+    if is_left_disabled(snapshot):
         name = snapshot.target.name
         marker = parse_marker(lookup.key.name) if lookup.key is not None else None
         detail = f"To replace it, run `rotator rotate {name}`. If it did not leak, you can enable it at OpenRouter instead."
@@ -515,7 +513,19 @@ def diagnose_served_key(snapshot: Snapshot) -> tuple[Reason | None, Plan | None]
             origin = f"It is an old key of {marker.target} and may have leaked"
             detail = f"{origin}: replace it with `rotator rotate {name}`."
         return None, Plan.from_blocker(Finding(Reason.DISABLED_BY_HAND, detail, served.hash))
+    if too_many := check_too_many_invalid_keys(snapshot):
+        return None, Plan.from_blocker(too_many)
     return reason, None
+
+
+def is_left_disabled(snapshot: Snapshot) -> bool:
+    """Return whether the served key is disabled, and `on_disabled` leaves it to an operator."""
+    return (
+        snapshot.served is not None
+        and snapshot.target.policy.on_disabled is OnDisabledAction.HOLD
+        and snapshot.find_served_key_problem(snapshot.earliest_now) is Reason.DISABLED
+        and not _was_replaced_before_restore(snapshot, snapshot.served)
+    )
 
 
 def _was_replaced_before_restore(snapshot: Snapshot, served: ServedKey) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from rotator.core.model.actions import Plan
+from rotator.core.planner.drift import MISSING_KEY_ADVICE
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import AccessState
@@ -24,8 +25,8 @@ def find_key_problem(
 ) -> KeyProblem | None:
     """Return the most serious problem with the key that a target's applications get, or None.
 
-    A rejected key, a management key or an empty field is a failure. A compromised or expiring key
-    that still works is not.
+    A rejected or missing key, a management key or an empty field is a failure. A compromised or
+    expiring key that still works is not.
 
     Args:
         has_working_key: whether the field has a working key, whatever the ledger says, or None if
@@ -36,6 +37,8 @@ def find_key_problem(
     served = status.served
     status_hint = f"`rotator status {name}` shows details"
     has_next_step = plan.action is not None or plan.needs
+    if status.is_key_missing:
+        return KeyProblem(f"{name}: {Reason.WRONG_ACCOUNT.meaning}", MISSING_KEY_ADVICE)
     if status.state is TargetState.REFUSED:
         rejection = next(
             finding for finding in status.findings if finding.state is TargetState.REFUSED

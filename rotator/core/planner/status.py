@@ -12,11 +12,12 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from rotator.core.formatting import format_timestamp
-from rotator.core.keys.model import KeyLimit, find_invalid_reason
+from rotator.core.keys.model import KeyLimit
 from rotator.core.ledger.model import Claim, FailureRecord, Hold, Ledger, RetiringKey, ServedKey
 from rotator.core.model.actions import Finding, Plan
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.delivery import compute_delivery_retry_time
+from rotator.core.planner.drift import MISSING_KEY_ADVICE
 from rotator.core.planner.retirement import check_retiring_key
 from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.reasons import REJECTING_STATES, SEVERITY_BY_STATE, Reason, Severity, TargetState
@@ -181,6 +182,12 @@ class TargetStatus:
     def rejections(self) -> tuple[Finding, ...]:
         """The findings that mean that requests are rejected. `state` may name a more severe one."""
         return tuple(finding for finding in self.findings if finding.state in REJECTING_STATES)
+
+    @property
+    def is_key_missing(self) -> bool:
+        """Whether the served key passed its test, although the management key cannot see it."""
+        keys = (finding.key for finding in self.findings if finding.reason is Reason.WRONG_ACCOUNT)
+        return self.served is not None and self.served.hash in keys
 
     @property
     def is_due_early(self) -> bool:
@@ -381,18 +388,19 @@ def _collect_observed_findings(
 
 
 def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
-    """Yield a finding if an active target's served key is disabled, deleted or expired."""
+    """Yield a finding if an active target's served key is disabled, missing or expired."""
     ledger = snapshot.observed_ledger.ledger
     target = snapshot.target
     served = ledger.served if ledger is not None and ledger.paused is None else None
-    if served is None or snapshot.served_key_accepted or not target.is_configured:
+    if served is None or not target.is_configured:
         return
-    lookup = snapshot.find_lookup(served.hash)
     now = snapshot.vault_now
-    cause = find_invalid_reason(lookup.key, now) if lookup is not None else None
+    cause = snapshot.find_served_key_problem(now)
     if cause is None and served.expires_at is not None and served.expires_at <= now:
         cause = Reason.EXPIRED
-    if cause is not None:
+    if cause is Reason.WRONG_ACCOUNT:
+        yield Finding(cause, MISSING_KEY_ADVICE, served.hash)
+    elif cause is not None:
         detail = f"To replace the served key now, run `rotator rotate {target.name}`."
         if (put_back := snapshot.ledger.put_back) is not None and put_back.hash == served.hash:
             detail = f"It is an old key that was written back into {target.secret}. {detail}"
@@ -487,7 +495,8 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
             if rejection.reason is Reason.EXPIRED
             else "does not work"
         )
-        return f"The served key {problem}, so applications' requests are rejected."
+        impact = f"The served key {problem}, so applications' requests are rejected."
+        return rejection.reason.meaning if rejection.reason is Reason.WRONG_ACCOUNT else impact
     if ledger.failure is not None and ledger.failure.reason is Reason.OUTAGE:
         return "The served key is unchanged, but OpenRouter did not accept it either."
     if has_failed_delivery(snapshot) and find_last_revocation(snapshot) is not None:

@@ -291,15 +291,16 @@ def check_too_many_invalid_keys(snapshot: Snapshot) -> Finding | None:
 
     The caller has found this target's key to be invalid. That many invalid keys suggest a problem
     with the account. A key that rotator itself removed, and that was then put back, is exempt. So
-    is a key that `rotator adopt --all` covers.
+    is a key that `rotator adopt --all` covers. A target on hold reports its hold instead, because
+    the advice for this finding would override the hold.
     """
     invalid_count = snapshot.invalid_peer_key_count + 1
     if invalid_count <= snapshot.settings.max_dead or snapshot.serves_removed_key():
         return None
-    if _is_covered_by_adoption(snapshot):
+    if _is_covered_by_adoption(snapshot) or check_target_held(snapshot):
         return None
     detail = (
-        f"{invalid_count} keys are invalid, and `daemon.max_dead` allows {snapshot.settings.max_dead}. "
+        f"{invalid_count} keys are invalid, and the maximum is {snapshot.settings.max_dead}. "
         f"Check the OpenRouter account. To replace this key anyway, run `rotator rotate {snapshot.target.name}`."
     )
     return Finding(Reason.TOO_MANY_DEAD, detail)

@@ -223,13 +223,14 @@ class Reconciler:
         self._run_and_record(target, request, work)
 
     def _was_rejected(self, name: str) -> bool:
-        """Return whether the last reconcile found the served key rejected or over its limit.
+        """Return whether the last reconcile found the served key rejected, missing or at its limit.
 
         The next reconcile must then look the key up, or it would report the target as healthy.
         """
         report = self._state.registry.report(name)
         rejections = report.status.rejections if report is not None else ()
-        return any(finding.state in _PROVIDER_ONLY_STATES for finding in rejections)
+        is_missing = report is not None and report.status.is_key_missing
+        return is_missing or any(finding.state in _PROVIDER_ONLY_STATES for finding in rejections)
 
     def _run_and_record(
         self, target: Target, request: OperatorRequest | None, work: Callable[[], ReconcileReport]

@@ -33,6 +33,7 @@ from rotator.engine.fleet.trackers import (
     InheritanceWarnings,
     InterruptedClaims,
     LimitHistory,
+    MissingKeyTracker,
     ReachabilityTracker,
 )
 
@@ -51,6 +52,7 @@ class Fleet:
         default_factory=PerConfigurationCache
     )
     dead_keys: DeadKeyTracker = field(default_factory=DeadKeyTracker)
+    missing_keys: MissingKeyTracker = field(default_factory=MissingKeyTracker, kw_only=True)
     usage: UsageCache = field(default_factory=UsageCache)
     attachments: AttachmentCache = field(default_factory=AttachmentCache)
     policies: PolicyCache = field(default_factory=PolicyCache)

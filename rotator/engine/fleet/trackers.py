@@ -9,12 +9,15 @@ from datetime import datetime, timedelta
 
 from rotator.core.keys.model import KeyLimit
 from rotator.core.ledger.model import Claim
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.secret_size import MAX_SECRET_BYTES, MAX_SECRET_BYTES_ON_CONSUL
 
 _WINDOW_SECONDS = 86400.0
 _MAX_INTERRUPTED_CLAIMS = 20_000
 _MAX_KEYS = 10_000
 _UNREACHABLE_AFTER = timedelta(minutes=1)
+_DELETION_SECONDS = 120.0
+_RETEST_SECONDS = 300.0
 
 FindingId = tuple[str, str | None]
 """Identifies a finding within its scope: a reason, and the hash of the affected key or None."""
@@ -23,33 +26,42 @@ FindingId = tuple[str, str | None]
 class DeadKeyTracker:
     """The targets whose served key is invalid. The planner compares their number with `max_dead`.
 
-    Each key listing replaces the set. Between listings, reconciles add and remove single targets.
+    Each key listing replaces the set. Between listings, reconciles add single targets. A key that
+    `on_disabled` leaves disabled does not count, because an operator may keep it so for good.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._targets: set[str] = set()
+        self._counted: set[str] = set()
         self._unknown_workspaces: frozenset[str] = frozenset()
 
     def record_listing(
-        self, dead_targets: Iterable[str], unknown_workspaces: Iterable[str]
+        self,
+        dead_targets: Iterable[str],
+        unknown_workspaces: Iterable[str],
+        left_disabled: Iterable[str] = (),
     ) -> None:
         """Replace the state with what a listing of the account's keys shows."""
         targets = set(dead_targets)
+        counted = targets.difference(left_disabled)
         workspaces = frozenset(unknown_workspaces)
         with self._lock:
             self._targets = targets
+            self._counted = counted
             self._unknown_workspaces = workspaces
 
-    def mark_dead(self, target: str) -> None:
+    def mark_dead(self, target: str, *, is_left_disabled: bool = False) -> None:
         """Record that a target's served key is invalid."""
         with self._lock:
             self._targets.add(target)
+            if not is_left_disabled:
+                self._counted.add(target)
 
-    def mark_alive(self, target: str) -> None:
-        """Record that a target's served key is no longer known to be invalid."""
+    def is_counted(self, target: str) -> bool:
+        """Return whether a target's served key counts toward `max_dead`."""
         with self._lock:
-            self._targets.discard(target)
+            return target in self._counted
 
     def dead_targets(self) -> frozenset[str]:
         """Return the names of the targets whose served key is invalid."""
@@ -57,15 +69,50 @@ class DeadKeyTracker:
             return frozenset(self._targets)
 
     def count_excluding(self, target: str) -> int:
-        """Return how many other targets have an invalid served key."""
+        """Return how many other targets count toward `max_dead`."""
         with self._lock:
-            return len(self._targets) - (target in self._targets)
+            return len(self._counted) - (target in self._counted)
 
     @property
     def unknown_workspaces(self) -> frozenset[str]:
         """Workspaces that targets use, and whose last listing OpenRouter rejected."""
         with self._lock:
             return self._unknown_workspaces
+
+
+class MissingKeyTracker:
+    """For how long tests have accepted each served key that the management key cannot see.
+
+    Only that duration distinguishes a deleted key from another account's. It ends at the latest
+    test, and not now, so that no conclusion is drawn from time in which nothing was tested.
+    """
+
+    def __init__(self) -> None:
+        # No lock is needed, because each target has one writer, which replaces its whole entry.
+        self._tests: dict[str, tuple[str, float, float]] = {}
+        """By target, the key's hash and the monotonic times of its first and its latest test."""
+
+    def record(self, snapshot: Snapshot, now: float) -> None:
+        """Record the test in a snapshot, or forget a key that the management key can see again."""
+        name = snapshot.target.name
+        if snapshot.served is not None and snapshot.served_key_accepted:
+            key_hash = snapshot.served.hash
+            tested_hash, first, _ = self._tests.get(name, (key_hash, now, now))
+            self._tests[name] = (key_hash, first if tested_hash == key_hash else now, now)
+        elif snapshot.find_served_key() is not None:
+            self._tests.pop(name, None)
+
+    def needs_retest(self, snapshot: Snapshot) -> bool:
+        """Return whether the served key is tested at each poll, instead of only at each resync."""
+        return self._is_accepted_for_less_than(snapshot, _RETEST_SECONDS)
+
+    def is_probably_deleted(self, snapshot: Snapshot | None) -> bool:
+        """Return whether the served key's test has passed for no longer than a deleted key's may."""
+        return snapshot is not None and self._is_accepted_for_less_than(snapshot, _DELETION_SECONDS)
+
+    def _is_accepted_for_less_than(self, snapshot: Snapshot, seconds: float) -> bool:
+        _, first, latest = self._tests.get(snapshot.target.name, ("", 0.0, 0.0))
+        return bool(snapshot.served_key_accepted) and latest - first < seconds
 
 
 class InterruptedClaims:

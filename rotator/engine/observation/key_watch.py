@@ -16,6 +16,7 @@ from rotator.core.keys.model import find_invalid_reason
 from rotator.core.model.actions import Plan
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.drift import is_left_disabled
 from rotator.core.planner.plan import plan_target
 from rotator.core.spending.thresholds import (
     BudgetUsage,
@@ -72,12 +73,14 @@ def update_dead_keys(
         workspace for workspace, error in workspace_errors if isinstance(error, RejectedError)
     )
     dead = [
-        snapshot
+        _with_listing(snapshot, account, now)
         for snapshot in snapshots
         if _is_served_key_dead(snapshot, account, now) and not snapshot.serves_removed_key()
     ]
     context.fleet.dead_keys.record_listing(
-        (snapshot.target.name for snapshot in dead), unknown_workspaces
+        (snapshot.target.name for snapshot in dead),
+        unknown_workspaces,
+        (snapshot.target.name for snapshot in dead if is_left_disabled(snapshot)),
     )
 
 
@@ -111,11 +114,14 @@ def _needs_reconcile(
     something relevant has changed: one of the target's keys, another ledger's entry for one of
     them, or whether the limit is exhausted.
 
-    A retiring key that was enabled or disabled always counts. A target without a ledger never does.
+    A retiring key that was enabled or disabled always counts, and so does a served key that may
+    just have been deleted. A target without a ledger never does.
     """
     if snapshot.observed_ledger.ledger is None:
         return False
-    if _has_toggled_retiring_key(snapshot, account):
+    if _has_toggled_retiring_key(snapshot, account) or context.fleet.missing_keys.needs_retest(
+        snapshot
+    ):
         return True
     updated = _with_listing(snapshot, account, now)
     assert updated.listing is not None

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rotator.core.model.actions import NeedServedKeyProbe, Plan
+from rotator.core.model.actions import Plan
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.drift import is_left_disabled
 from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
 from rotator.engine.context import Context
@@ -21,7 +22,7 @@ _MAX_OBSERVATION_ROUNDS = 12
 def resolve_plan(context: Context, observation: Observation) -> Plan:
     """Return a plan that needs no more reads, adding the requested ones to `observation`.
 
-    If the planner has the served key probed, the fleet's record of invalid keys is updated too.
+    The fleet's records of invalid and missing served keys are updated too.
 
     Raises:
         ServiceError: a read failed, or the planner kept requesting more.
@@ -31,16 +32,18 @@ def resolve_plan(context: Context, observation: Observation) -> Plan:
         if plan.reason is Reason.ORPHANED and plan.action is not None:
             observation.snapshot = _find_owners_of_orphans(context, observation.snapshot)
             plan = plan_target(observation.snapshot)
+        snapshot = observation.snapshot
+        problem = snapshot.find_served_key_problem(snapshot.earliest_now)
+        if plan.reason is problem and not snapshot.serves_removed_key():
+            # Count the key before further reads, so that concurrent workers see it when they check
+            # `max_dead`.
+            context.fleet.dead_keys.mark_dead(
+                snapshot.target.name, is_left_disabled=is_left_disabled(snapshot)
+            )
         if not plan.needs:
+            context.fleet.missing_keys.record(snapshot, context.clock.monotonic())
             return plan
-        needs_probe = any(isinstance(need, NeedServedKeyProbe) for need in plan.needs)
-        if needs_probe and not observation.snapshot.serves_removed_key():
-            # The planner probes a key that appears invalid. Count it before the probe, so that
-            # concurrent workers see it when they check `max_dead`.
-            context.fleet.dead_keys.mark_dead(observation.snapshot.target.name)
         satisfy_needs(context, observation, plan.needs)
-        if observation.snapshot.served_key_accepted:
-            context.fleet.dead_keys.mark_alive(observation.snapshot.target.name)
     raise TransientError(
         "rotator", "plan", f"no final plan after {_MAX_OBSERVATION_ROUNDS} observations"
     )

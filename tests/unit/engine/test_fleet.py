@@ -60,9 +60,8 @@ def test_an_index_stays_incomplete_until_it_is_declared_complete() -> None:
 def test_a_listing_replaces_the_set_of_dead_targets() -> None:
     tracker = DeadKeyTracker()
     tracker.mark_dead("a")
-    tracker.mark_dead("b")
-    tracker.mark_alive("a")
-    assert tracker.dead_targets() == {"b"}
+    tracker.mark_dead("b", is_left_disabled=True)
+    assert (tracker.dead_targets(), tracker.count_excluding("c")) == ({"a", "b"}, 1)
     tracker.record_listing({"c", "d"}, unknown_workspaces=())
     assert tracker.dead_targets() == {"c", "d"}
     assert (tracker.count_excluding("c"), tracker.count_excluding("a")) == (1, 2)

@@ -701,28 +701,33 @@ def test_an_invalid_served_key_is_replaced_immediately(why: Reason) -> None:
     assert isinstance(result.action, RotateKey)
 
 
-@INVALID_REASONS
-def test_a_key_counts_as_invalid_only_if_a_probe_with_the_key_is_rejected_too(why: Reason) -> None:
-    assert plan(invalid_key_snapshot(why, served_key_accepted=None)).needs == (
-        NeedServedKeyProbe(),
-    )
-    assert plan(
-        invalid_key_snapshot(why, served_key_accepted=None, secret=observed_secret(3))
-    ).needs == (NeedSecretValue(),)
+def test_a_missing_key_counts_as_deleted_only_if_a_probe_with_the_key_is_rejected_too() -> None:
+    untested = invalid_key_snapshot(Reason.GONE, served_key_accepted=None)
+    assert plan(untested).needs == (NeedServedKeyProbe(),)
+    assert plan(replace(untested, secret=observed_secret(3))).needs == (NeedSecretValue(),)
 
 
-@INVALID_REASONS
-def test_if_the_key_still_works_the_management_key_belongs_to_another_account(why: Reason) -> None:
-    result = plan(invalid_key_snapshot(why, served_key_accepted=True))
+@pytest.mark.parametrize("is_accepted", [None, True])
+@pytest.mark.parametrize("why", [Reason.EXPIRED, Reason.DISABLED])
+def test_a_key_that_the_management_key_can_see_is_never_another_accounts(why, is_accepted):
+    result = plan(invalid_key_snapshot(why, served_key_accepted=is_accepted))
+    assert result.reason is why
+    assert isinstance(result.action, RotateKey)
+
+
+def test_a_missing_key_that_is_accepted_was_recently_deleted_or_is_another_accounts() -> None:
+    result = plan(invalid_key_snapshot(Reason.GONE, served_key_accepted=True))
     assert (result.reason, result.action) == (Reason.WRONG_ACCOUNT, None)
-    assert result.findings == (Finding(Reason.WRONG_ACCOUNT, "", A),)
-    assert result.findings[0].attention
+    (finding,) = result.findings
+    assert (finding.reason, finding.key, finding.attention) == (Reason.WRONG_ACCOUNT, A, True)
+    assert "recently deleted, or it belongs to another account" in finding.sentence
+    assert "key works" not in finding.sentence
 
 
-@INVALID_REASONS
-def test_no_request_rotates_a_key_into_the_wrong_account(why: Reason) -> None:
+def test_no_request_rotates_a_key_into_the_wrong_account() -> None:
     request = OperatorRequest(compromised=True)
-    assert plan(invalid_key_snapshot(why, served_key_accepted=True, request=request)).action is None
+    observed = invalid_key_snapshot(Reason.GONE, served_key_accepted=True, request=request)
+    assert plan(observed).action is None
 
 
 @INVALID_REASONS
@@ -731,7 +736,7 @@ def test_too_many_invalid_keys_stop_all_rotations(why: Reason) -> None:
     assert (result.reason, result.action) == (Reason.TOO_MANY_DEAD, None)
     crowd = Finding(
         Reason.TOO_MANY_DEAD,
-        "4 keys are invalid, and `daemon.max_dead` allows 3. Check the OpenRouter account. To replace this key anyway, run `rotator rotate billing`.",
+        "4 keys are invalid, and the maximum is 3. Check the OpenRouter account. To replace this key anyway, run `rotator rotate billing`.",
     )
     assert crowd in result.findings
     assert result.findings[0].attention
@@ -835,6 +840,8 @@ def test_while_the_served_key_is_in_doubt_no_old_key_is_disabled_or_deleted(
     old = (retiring(B), quarantined(C, disabled_at=NOW - 9 * DAY))
     observed_ledger = ObservedLedger(7, NOW - HOUR, ledger(retiring=old))
     lookups = key_lookups(issued(A, disabled=True), issued(B), issued(C, disabled=True))
+    if expected_reason is not Reason.DISABLED_BY_HAND:
+        lookups = {**lookups, **key_lookups(gone=(A,))}
     observed = invalid_key_snapshot(
         Reason.DISABLED,
         target=target(),

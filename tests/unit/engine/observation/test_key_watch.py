@@ -119,7 +119,7 @@ def test_when_many_keys_become_invalid_none_is_replaced_and_each_is_reconciled_o
     minted = harness.account.minted
     for key_hash in list(harness.account.keys):
         harness.exempt_keys.add(key_hash)
-        harness.account.set_disabled(key_hash, disabled=True)
+        del harness.account.keys[key_hash]
     assert len(watcher.watch()) == 6
     reasons = {report.plan.reason for report in watcher.reports.values() if report.plan is not None}
     assert reasons == {Reason.TOO_MANY_DEAD}
