@@ -84,8 +84,8 @@ def _describe_unlisted(issuer: KeyIssuer, key: Secret) -> Problem:
                 "Give the application an ordinary API key instead",
             )
     return Problem(
-        "it belongs to another account, or to a workspace that the management key cannot see, or "
-        "an application obtained it through OAuth",
+        "it was recently deleted, or it belongs to another account, or to a workspace that the "
+        "management key cannot see, or an application obtained it through OAuth",
         "Use a management key of that account, or give the application a key of this account",
     )
 

@@ -21,8 +21,8 @@ from rotator.services.common.standalone import StandaloneAccess
 from rotator.wiring.source_files import parse_variables, read_source_file
 
 _NOT_IN_ACCOUNT = (
-    "its key is not in the account or the workspaces of the management key, or an application "
-    "obtained it through OAuth"
+    "its key was recently deleted, or is not in the account or the workspaces of the management "
+    "key, or an application obtained it through OAuth"
 )
 _COMMENT_START = re.compile(r"(?:^|\s)#")
 

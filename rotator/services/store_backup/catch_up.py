@@ -251,8 +251,9 @@ class _CatchUp:
             text = fields.get_secret(target.secret.field) if fields is not None else None
             if text and self._list_tracked(target.name) and not self._is_rejected(text):
                 raise OperatorActionRequiredError(
-                    f"the key of {target.name} works, but the management key cannot see it. Use a "
-                    "management key of the account that the backup belongs to"
+                    f"the management key cannot see the key of {target.name}. If that key was "
+                    "recently deleted, try again in a minute. Otherwise use a management key of the "
+                    "account that the backup belongs to"
                 )
 
     def _is_rejected(self, text: Secret) -> bool:

@@ -121,7 +121,7 @@ def test_add_is_not_advised_for_a_key_that_it_would_not_manage(user):
     foreign = user.write("auth.json", f'{{"key": "sk-or-v1-{"0" * 64}"}}')
     overridden = user.write("old.env", f"A={user.key}\nA=none\n")
     output = user.init(foreign, overridden, code=2)
-    assert f"{foreign} is skipped: its key is not in the account" in output
+    assert f"{foreign} is skipped: its key was recently deleted, or is not in the account" in output
     assert f"{overridden} is skipped: a later line overrides it" in output
     assert "rotator add" not in output
 

@@ -163,7 +163,7 @@ def test_a_restore_needs_confirmation_the_same_instance_and_the_same_account(emb
     with pytest.MonkeyPatch.context() as patch:  # What a management key of another account sees.
         patch.setattr("rotator.adapters.openrouter.OpenRouterIssuer.list_keys", lambda *_: ())
         patch.setattr("rotator.adapters.openrouter.OpenRouterIssuer.get", lambda *_: None)
-        assert "cannot see it" in run(embedded, "store", "restore", backup, "--yes", code=3)
+        assert "cannot see the key" in run(embedded, "store", "restore", backup, "--yes", code=3)
     embedded.sandbox.faults.add(Fault(kind=FaultKind.HTML, status=403, count=None))
     assert "nothing was changed" in run(embedded, "store", "restore", backup, "--yes", code=1)
     assert read_store(embedded) == before
