@@ -37,11 +37,13 @@ from rotator.cli.common.session import (
     terminal_caller,
 )
 from rotator.cli.common.status_format import plan_report_to_json, print_global_warnings
-from rotator.cli.output import echo, escape_controls, print_json, warn
+from rotator.cli.output import echo, escape_controls, print_failure, print_json, warn
 from rotator.config import Config
-from rotator.core.formatting import format_limit, pluralize, short_hash
+from rotator.core.formatting import format_limit, format_names, pluralize, short_hash
 from rotator.core.model.actions import RotateKey
 from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.planner.mass_replacement import advise_mass_replacement, is_blocked_by_max_dead
+from rotator.core.reasons import Reason
 from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.common.selection import locate_target_file
 from rotator.services.rotation.preview import (
@@ -181,7 +183,18 @@ def rotate(
     else:
         _print_deliveries(result.outcomes, printed_details)
         print_next_steps(result.outcomes)
+    _print_max_dead_refusal(
+        [outcome.name for outcome in result.outcomes if outcome.reason is Reason.TOO_MANY_DEAD]
+    )
     return _exit_code(result)
+
+
+def _print_max_dead_refusal(names: list[str]) -> None:
+    """Print one line for all targets that `max_dead` blocks, instead of a command for each."""
+    if names:
+        print_failure(
+            f"{format_names(names)}: {Reason.TOO_MANY_DEAD.describe(advise_mass_replacement(names))}"
+        )
 
 
 def _ask_to_rotate_all(config: Config, *, compromised: bool, yes: bool) -> None:
@@ -255,7 +268,7 @@ def _print_outcome(config: Config, printed_details: dict[str, str], outcome: Out
         has_files = any(target.files for target in config.targets if target.name == outcome.name)
         if not has_files and (file := locate_target_file(config, outcome.name)) is not None:
             echo(f"{file} has the new key.", wrap=False)
-    if outcome.detail:
+    if outcome.detail and outcome.reason is not Reason.TOO_MANY_DEAD:
         print_detail(outcome)
 
 
@@ -301,7 +314,11 @@ def print_preview(preview: RotationPreview, *, compromised: bool, as_json: bool)
     else:
         print_global_warnings(report)
         for target in preview.targets:
-            echo(f"{target.row.target.name}: {_describe(target, compromised=compromised)}")
+            if not is_blocked_by_max_dead(target.row.view):
+                echo(f"{target.row.target.name}: {_describe(target, compromised=compromised)}")
+        _print_max_dead_refusal(
+            [row.target.name for row in report.rows if is_blocked_by_max_dead(row.view)]
+        )
         count = predictions.count(Prediction.ROTATE)
         total = pluralize(len(predictions), "target")
         echo(f"Dry run: nothing was changed. {count} of {total} can be rotated now.")

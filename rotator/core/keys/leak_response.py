@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from rotator.core.formatting import format_names, quote_untrusted, short_hash
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.core.keys.owner import KeyOwner, KeyRole
+from rotator.core.reasons import Reason
 from rotator.core.store_kind import StoreKind
 from rotator.core.target import SecretRef, parse_customer_ref
 
@@ -32,6 +33,7 @@ class LeakAssessment:
         files: the paths of the known files from which an application would read the key.
         may_be_enabled_elsewhere: whether the key is disabled, possibly only until its limit resets,
             by a rule for unmanaged keys that uses another store.
+        is_missing: whether the key passed its test, although the management key cannot see it.
     """
 
     works: bool
@@ -47,11 +49,7 @@ class LeakAssessment:
     needs_adoption: bool = False
     files: tuple[str, ...] = ()
     may_be_enabled_elsewhere: bool = False
-
-    @property
-    def is_in_another_account(self) -> bool:
-        """Whether the key works, but is neither in the key listing nor a management key."""
-        return self.works and not self.is_listed and not self.is_management_key
+    is_missing: bool = False
 
     @property
     def targets_at_risk(self) -> tuple[str, ...]:
@@ -188,10 +186,10 @@ def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
         return ManualStrategy(
             f"rotator cannot revoke a management key: delete it at {MANAGEMENT_KEYS_URL}."
         )
-    if leak.is_in_another_account:
+    if leak.is_missing:
         target_advice = f" {target} uses it: see `rotator status {target}`." if target else ""
         return ManualStrategy(
-            f"Revoke it at {CONSOLE_KEYS_URL}, or run `rotator leaked` with a management key that has access to it.{target_advice}"
+            f"If it was deleted, run the command again in a minute. Otherwise revoke it at {CONSOLE_KEYS_URL}, or run `rotator leaked` with a management key that has access to it.{target_advice}"
         )
     # Replace a served key even if it is already invalid, because applications need a new one.
     if role is KeyRole.SERVED:
@@ -278,6 +276,8 @@ def describe_leak(leak: LeakAssessment) -> str:
     """Return sentences that say whether a leaked key still works, who owns it, and where it is."""
     validity = "The key works." if leak.works else "OpenRouter already rejects the key."
     location = f" It is in {format_names(leak.files)}." if leak.files else ""
+    if leak.is_missing:
+        return f"{Reason.WRONG_ACCOUNT.meaning}{location}"
     return f"{validity} {_describe_owner(leak)}{location}"
 
 
@@ -290,8 +290,6 @@ def _describe_owner(leak: LeakAssessment) -> str:  # noqa: C901
         return f"It is rotator's own management key, from {leak.management_key_source}."
     if leak.is_management_key:
         return "It is a management key: anyone who has it can create, change and delete keys."
-    if leak.is_in_another_account:
-        return "It belongs to a workspace or an account that your management key cannot access."
     if role is KeyRole.SERVED:
         return f"{owner} uses it."
     if role is KeyRole.OLD:

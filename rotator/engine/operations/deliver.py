@@ -33,6 +33,7 @@ from rotator.engine.operations.outcome import (
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.storage.delivery_records import reset_attempts, update_optional_record
 from rotator.errors import AuditUnavailableError, ServiceError
+from rotator.wait_budget import WaitBudget
 
 _REQUEST = OperatorRequest(deliver=True)
 
@@ -81,7 +82,8 @@ def deliver_key(operation: Operation) -> Outcome:
 def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
     """Deliver the key that an emergency has left pending, and add the result to its outcome.
 
-    Call this once all leaked keys of all targets are disabled. Errors are reported in the outcome.
+    Call this once the target's leaked keys are disabled. Errors are reported in the outcome. Its
+    `new` is the key that was delivered, which is a newer one if the target was rotated again.
     """
     context = operation.context
     target = operation.target
@@ -96,8 +98,11 @@ def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
             is_in_file=is_key_in_file(operation), has_failed=bool(warnings), warnings=warnings
         )
         return replace(outcome, delivery=report)
-    context.wait_budget.refill()
-    operation = replace(operation, context=replace(context, allow_newer_ledgers=True))
+    # Other targets' revocations may be running, so their budget must be neither spent nor refilled.
+    budget = WaitBudget(context.clock.monotonic, context.wait_budget.remaining_seconds)
+    budget.refill()
+    context = replace(context, allow_newer_ledgers=True, wait_budget=budget)
+    operation = replace(operation, context=context)
     try:
         # Earlier attempts must not delay the repair of a file that has a key which was just revoked.
         reset_attempts(context, target)
@@ -114,7 +119,8 @@ def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
             f"`rotator deliver {target.name}`."
         )
     details = dict.fromkeys(filter(None, (outcome.detail, detail)))
-    return replace(outcome, delivery=delivery, detail=" ".join(details))
+    new = result.new or outcome.new
+    return replace(outcome, new=new, delivery=delivery, detail=" ".join(details))
 
 
 def _describe_detached_hooks(operation: Operation) -> str:

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 
 from rotator.config import Config
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context
-from rotator.engine.operations.deliver import finish_emergency
 from rotator.engine.operations.operation import Operation, UnknownKeyError
 from rotator.engine.storage.ledger_changes import record_ledger_changes
 from rotator.errors import AuditUnavailableError, ServiceError
@@ -22,7 +23,9 @@ from rotator.services.common.connection import (
     map_in_threads,
     open_runtime,
 )
+from rotator.services.common.emergency_deliveries import EmergencyDeliveries
 from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.missing_keys import await_rejection
 from rotator.services.common.selection import (
     describe_unserved_customers,
     resolve_targets,
@@ -35,12 +38,6 @@ from rotator.services.common.unaccounted_keys import (
 )
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
-
-_EMERGENCY_DELIVERY_TIMEOUT_SECONDS = 15.0
-"""How long a delivery after an emergency waits for other processes. Hooks have their own timeout."""
-
-_MAX_DELIVERIES = 16
-"""How many targets are delivered concurrently after an emergency. Their applications are failing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +67,7 @@ def run_operations(
     prepare: Callable[[Runtime, Context], None] = lambda *_: None,
     confirm: Callable[[Context, Sequence[Target]], None] = lambda *_: None,
     on_outcome: Callable[[Outcome], None] = lambda _: None,
+    retry_missing: Callable[[Operation, str], Outcome] | None = None,
 ) -> OperationResults:
     """Connect, call `operate` for each target, and return one outcome for each target.
 
@@ -79,18 +77,29 @@ def run_operations(
         mode: the command, whose name goes into the audit trail.
         names: the targets' names, or None for all targets. Iterated before and after `prepare`.
         timeout: how long to try each target, or None for the default.
-        emergency: as for `open_runtime`. New keys are then delivered after all operations, so
-            `on_outcome` does not see their delivery. Unaccounted keys are named last.
+        emergency: as for `open_runtime`. A new key is then delivered after its operation, so
+            `on_outcome` does not see its delivery. Unaccounted keys are named last.
         notify_daemons: whether to record the change for running daemons. An operation that changes
             only ledgers needs this, because a daemon watches only the secrets and the key listing.
         prepare: called once after connecting, before the customers' targets are loaded.
         confirm: called once with the targets before any is changed. It raises an error to cancel.
         on_outcome: receives each outcome as soon as it is known, in a worker thread.
+        retry_missing: repeats an operation that a missing served key has blocked, and takes that
+            key's hash. It is called after all other work, and after one wait for all such keys.
 
     Raises:
         ServiceError, AuditUnavailableError: the connection or the audit trail could not be opened.
         InvalidRequestError: a target does not exist, or does not have the key that was named.
     """
+    missing_keys: dict[str, str] = {}
+
+    def report_or_postpone(outcome: Outcome) -> None:
+        is_missing = outcome.reason is Reason.WRONG_ACCOUNT and outcome.new is None
+        if retry_missing is not None and is_missing and outcome.old is not None:
+            missing_keys[outcome.name] = outcome.old
+        else:
+            on_outcome(outcome)
+
     validate_target_names(config, names or ())
     with open_runtime(config, mode, caller, emergency=emergency) as runtime:
         context = runtime.context()
@@ -100,12 +109,25 @@ def run_operations(
         if names is not None:
             targets = resolve_targets(config, targets, names, describe_unserved_customers(runtime))
         confirm(context, targets)
-        results = operate_on_targets(
-            config, context, caller, targets, operate, timeout=timeout, on_outcome=on_outcome
+        run = partial(
+            _operate_and_deliver if emergency else operate_on_targets, config, context, caller
         )
+        deadline = context.clock.monotonic() + (timeout.total_seconds() if timeout else math.inf)
+        results = run(targets, operate, timeout=timeout, on_outcome=report_or_postpone)
+        if retry_missing is not None and missing_keys:
+            await_rejection(context, caller, missing_keys, deadline - context.clock.monotonic())
+            retried = run(
+                [target for target in targets if target.name in missing_keys],
+                lambda operation: retry_missing(
+                    replace(operation, deadline=min(operation.deadline, deadline)),
+                    missing_keys[operation.name],
+                ),
+                timeout=timeout,
+                on_outcome=on_outcome,
+            )
+            latest = {outcome.name: outcome for outcome in (*results.outcomes, *retried.outcomes)}
+            results = replace(retried, outcomes=tuple(latest.values()))
         if emergency:
-            outcomes = deliver_after_emergency(context, caller, results.outcomes)
-            results = replace(results, outcomes=outcomes)
             warn_about_unaccounted_keys(runtime, context, caller)
             if mode is Mode.ROTATE:
                 searched = config.targets if names is None else targets
@@ -163,42 +185,27 @@ def operate_on_targets(
     return OperationResults(tuple(outcomes), context.rate_limiter.blocked_reason() is not None)
 
 
-def deliver_after_emergency(
-    context: Context, caller: Caller, outcomes: Sequence[Outcome]
-) -> tuple[Outcome, ...]:
-    """Deliver the new keys of an emergency, and return the outcomes with their deliveries.
+def _operate_and_deliver(
+    config: Config,
+    context: Context,
+    caller: Caller,
+    targets: Iterable[Target],
+    operate: Callable[[Operation], Outcome],
+    *,
+    timeout: timedelta | None,
+    on_outcome: Callable[[Outcome], None],
+) -> OperationResults:
+    """Like `operate_on_targets`, but deliver an emergency's new key as each target finishes."""
+    with closing(EmergencyDeliveries(context, caller)) as deliveries:
 
-    This is a separate phase, so that no hook delays the disabling of a leaked key. The targets in
-    each outcome's `elsewhere` are included.
-    """
-    published = {
-        other.name: other
-        for outcome in outcomes
-        for other in (*outcome.elsewhere, outcome)
-        if other.new is not None
-    }
+        def deliver(outcome: Outcome) -> None:
+            deliveries.start(outcome)
+            on_outcome(outcome)
 
-    def deliver(target: Target) -> Outcome:
-        operation = Operation.start(
-            context,
-            target,
-            operator=current_operator(),
-            timeout=_EMERGENCY_DELIVERY_TIMEOUT_SECONDS,
-            on_progress=caller.warn,
+        results = operate_on_targets(
+            config, context, caller, targets, operate, timeout=timeout, on_outcome=deliver
         )
-        return finish_emergency(operation, published[target.name])
-
-    targets = context.fleet.index.find_targets(published)
-    delivered = {
-        outcome.name: outcome for outcome in map_in_threads(_MAX_DELIVERIES, deliver, targets)
-    }
-
-    def add_delivery(outcome: Outcome) -> Outcome:
-        if published.get(outcome.name) is outcome:
-            outcome = delivered.get(outcome.name, outcome)
-        return replace(outcome, elsewhere=tuple(map(add_delivery, outcome.elsewhere)))
-
-    return tuple(map(add_delivery, outcomes))
+        return replace(results, outcomes=deliveries.finish(results.outcomes))
 
 
 def operation_timeout(config: Config, requested: timedelta | None) -> float:

@@ -23,6 +23,7 @@ from rotator.core.formatting import (
 from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model.actions import Finding
 from rotator.core.model.expiry import find_legacy_access_end, format_end_access_hint
+from rotator.core.planner.drift import MISSING_KEY_ADVICE
 from rotator.core.planner.key_problems import find_key_problem
 from rotator.core.planner.status import count_customers
 from rotator.core.reasons import Reason, TargetState
@@ -74,9 +75,11 @@ def check_served_keys(
         yield CheckResult(_CHECK_NAME, False, detail, suggest_fix(report.openrouter_error))
         return
     if _is_wrong_account(context, report):
-        detail = "none of the served keys is in the management key's account"
-        hint = "use a management key of the account that the keys belong to"
-        yield CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
+        detail = (
+            "none of the served keys is in the management key's account: either they were "
+            "recently deleted, or they belong to another account or workspace"
+        )
+        yield CheckResult(_CHECK_NAME, False, detail, MISSING_KEY_ADVICE, attention=True)
         return
     # In a large group, only the named customers have a row, and `report.rows` lacks them.
     rows = {row.target.name: row for row in (*report.rows, *named_rows)}.values()
@@ -158,9 +161,9 @@ def _describe_summarized_groups(report: StatusReport) -> Iterator[CheckResult]:
 
 
 def _is_wrong_account(context: Context, report: StatusReport) -> bool:
-    """Return whether there are served keys, and they belong to another account.
+    """Return whether there are served keys, and all of them may belong to another account.
 
-    A served key that was deleted is missing from the listing too, but OpenRouter rejects that key.
+    Unlike the targets' findings, this covers stopped targets, and keys that cannot be tested.
     """
     rows = [row for row in report.rows if row.view.served is not None]
     if not rows or report.listing is None:

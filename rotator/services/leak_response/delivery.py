@@ -1,4 +1,4 @@
-"""Delivers the new keys of a leak response, once all leaked keys are stopped."""
+"""Finishes the deliveries of a leak response, and adds them to its results."""
 
 from __future__ import annotations
 
@@ -6,15 +6,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from rotator.core.model.outcome import Outcome
-from rotator.services.common.operation_runner import deliver_after_emergency
+from rotator.services.common.emergency_deliveries import EmergencyDeliveries
 from rotator.services.leak_response.results import CandidateResult, KeyResult
-from rotator.services.leak_response.scope import LeakScope
 
 
 def deliver_new_keys(
-    scope: LeakScope, results: Sequence[CandidateResult]
+    pool: EmergencyDeliveries, results: Sequence[CandidateResult]
 ) -> tuple[list[CandidateResult], tuple[Outcome, ...]]:
-    """Deliver the served key of each affected target.
+    """Deliver the served key of each affected target, or wait for a delivery that has begun.
 
     Returns:
         The results, in which a key has the failures of its targets' deliveries, and one outcome for
@@ -26,7 +25,7 @@ def deliver_new_keys(
         if isinstance(result, KeyResult)
         for outcome in result.stop.affected
     }
-    deliveries = deliver_after_emergency(scope.context, scope.caller, tuple(affected.values()))
+    deliveries = pool.finish(affected.values())
     return [_add_deliveries(result, deliveries) for result in results], deliveries
 
 

@@ -13,11 +13,12 @@ from rotator.core.keys.model import (
     ASSUMED_PROPAGATION_SECONDS,
     IssuedKey,
     KeySelfInfo,
-    find_invalid_reason,
+    diagnose_key,
 )
 from rotator.core.keys.owner import UNKNOWN_OWNER, KeyOwner, KeyRole, infer_owners_from_marker
 from rotator.core.ledger.history import HistoryEntryKind
 from rotator.core.model.application_files import ObservedFile
+from rotator.core.reasons import Reason
 from rotator.core.spending.key_rule import may_have_stopped_at_limit
 from rotator.engine.context import Context
 from rotator.engine.observation.key_owners import find_owners_for_key
@@ -29,6 +30,7 @@ from rotator.errors import RejectedError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
 from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.missing_keys import is_served_and_accepted
 from rotator.services.leak_response.candidates import (
     HexDigits,
     KeyCandidate,
@@ -154,8 +156,12 @@ class KeyIdentifier:
             if owner == UNKNOWN_OWNER and candidate.error_if_unknown:
                 raise UnidentifiedKeyError(candidate.error_if_unknown)
 
+        is_accepted = key_info is not None
+        if candidate.secret is None and listed is None and owner.role is KeyRole.SERVED:
+            is_accepted = is_served_and_accepted(context, owner.target or "", candidate.hash)
+        problem = diagnose_key(listed, context.clock.now(), is_accepted=is_accepted)
         # Either sign that the key works is enough, because a 401 can also be an outage.
-        works = key_info is not None or find_invalid_reason(listed, context.clock.now()) is None
+        works = is_accepted or problem is None
         if candidate.secret is None and listed is not None:
             works |= _record_recent_disable(context, listed)
         leak = LeakAssessment(
@@ -167,6 +173,7 @@ class KeyIdentifier:
             has_configuration=scope.instance is not None,
             needs_adoption=scope.needs_adoption,
             files=tuple(file.path for file in self._files if candidate.hash in file.digests),
+            is_missing=problem is Reason.WRONG_ACCOUNT,
         )
         if scope.targets and leak.is_listed and candidate.hash not in owners.known:
             leak = _with_unconfigured_target(context, leak, candidate.hash)

@@ -54,7 +54,7 @@ _STILL_WORKS = "The key still works."
 def interrupted_result(leak: LeakAssessment) -> StopResult:
     """Return the result for a key whose confirmation the operator has interrupted."""
     detail = "Interrupted at the confirmation. To finish, run the command again."
-    if leak.works:
+    if leak.works and not leak.is_missing:
         detail = f"{detail} {_STILL_WORKS}"
     return StopResult(stopped=not leak.works, detail=detail, interrupted=True)
 

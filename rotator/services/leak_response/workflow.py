@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from itertools import compress
 
@@ -12,12 +12,16 @@ from rotator.core.keys.leak_response import (
     CONSOLE_KEYS_URL,
     MANUAL_DELETE_ADVICE,
     NoActionStrategy,
+    ReplaceStrategy,
     choose_stop_strategy,
     format_other_rule_warning,
 )
+from rotator.core.keys.owner import KeyRole
 from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.common.connection import Caller
+from rotator.services.common.emergency_deliveries import EmergencyDeliveries
 from rotator.services.common.errors import CancelledError
+from rotator.services.common.missing_keys import await_rejection
 from rotator.services.common.standalone import StandaloneAccess
 from rotator.services.common.unaccounted_keys import warn_about_unaccounted_keys
 from rotator.services.leak_response.candidates import (
@@ -36,6 +40,7 @@ from rotator.services.leak_response.identify import (
 from rotator.services.leak_response.interaction import (
     ConfirmHashLeaked,
     ConfirmShortId,
+    ConfirmStop,
     LeakCallbacks,
     LeakConfirmation,
 )
@@ -102,14 +107,11 @@ def respond_to_leak(
     ) as scope:
         if isinstance(access, Config):
             callbacks.on_connected(access)
-        results = []
-        for result in _LeakWorkflow(scope, candidates, confirm, callbacks).run():
-            callbacks.on_result(result)
-            results.append(result)
-        # Before the wait for the propagation, because the applications are failing.
-        with callbacks.defer_interrupts():
-            results, deliveries = deliver_new_keys(scope, results)
-        callbacks.on_delivered(deliveries)
+        workflow = _LeakWorkflow(scope, candidates, confirm, callbacks)
+        # Before any wait, because the applications are failing.
+        results = _stop_and_deliver(scope, workflow.run(), callbacks)
+        if workflow.missing_keys:
+            results += _stop_and_deliver(scope, workflow.retry_missing_keys(), callbacks)
         with callbacks.defer_interrupts():
             results, notes = report_known_files(scope, results)
         callbacks.on_files_searched(notes)
@@ -121,8 +123,31 @@ def respond_to_leak(
         return report
 
 
+def _stop_and_deliver(
+    scope: LeakScope, stops: Iterator[CandidateResult], callbacks: LeakCallbacks
+) -> list[CandidateResult]:
+    """Stop each key by iterating, and deliver its replacements while the next keys are stopped."""
+    results = []
+    with closing(EmergencyDeliveries(scope.context, scope.caller)) as pool:
+        for result in stops:
+            # A target that keeps its served key comes last, because that key may have leaked too.
+            for outcome in result.stop.replaced if isinstance(result, KeyResult) else ():
+                pool.start(outcome)
+            callbacks.on_result(result)
+            results.append(result)
+        with callbacks.defer_interrupts():
+            results, deliveries = deliver_new_keys(pool, results)
+    callbacks.on_delivered(deliveries)
+    return results
+
+
 class _LeakWorkflow:
-    """Identifies and stops the candidates of one input, one after another."""
+    """Identifies and stops the candidates of one input, one after another.
+
+    Attributes:
+        missing_keys: the served keys that may just have been deleted, and have no result yet. The
+            operator has confirmed their replacement.
+    """
 
     def __init__(
         self,
@@ -131,9 +156,11 @@ class _LeakWorkflow:
         confirm: Callable[[LeakConfirmation], bool],
         callbacks: LeakCallbacks,
     ) -> None:
+        self.missing_keys: list[IdentifiedKey] = []
+        self._has_waited = False
         self._scope = scope
         self._candidates = candidates
-        self._confirm = confirm
+        self._ask = confirm
         self._callbacks = callbacks
         self._identifier = KeyIdentifier(scope, candidates)
         self._handled_hashes: set[str] = set()
@@ -153,6 +180,30 @@ class _LeakWorkflow:
             for candidate in group:
                 if (result := self._try_handle(candidate, incidental=incidental)) is not None:
                     yield result
+
+    def retry_missing_keys(self) -> Iterator[CandidateResult]:
+        """Wait until the keys that `run` has postponed are rejected, and yield their results."""
+        hashes = {key.leak.owner.target or "": key.candidate.hash for key in self.missing_keys}
+        if self._abort_cause is None:
+            with self._callbacks.defer_interrupts():
+                await_rejection(self._scope.context, self._scope.caller, hashes)
+        self._has_waited = True
+        for key in self.missing_keys:
+            self._handled_hashes.remove(key.candidate.hash)
+            if (result := self._try_handle(key.candidate, incidental=False)) is not None:
+                yield result
+
+    def _confirm(self, confirmation: LeakConfirmation) -> bool:
+        """Ask the operator, except about a replacement that was confirmed before the wait."""
+        is_confirmed = self._has_waited and isinstance(confirmation, ConfirmStop)
+        return is_confirmed or self._ask(confirmation)
+
+    def _should_wait_for(self, key: IdentifiedKey) -> bool:
+        """Return whether a key is served but missing, and the operator wants it replaced."""
+        owner = key.leak.owner
+        if self._has_waited or not key.leak.is_missing or owner.role is not KeyRole.SERVED:
+            return False
+        return self._confirm(ConfirmStop(ReplaceStrategy(owner.target or "")))
 
     def _promote_prefixless_keys(self) -> LeakCandidates:
         """Separate keys from hashes in an input that consists only of hex strings.
@@ -202,7 +253,7 @@ class _LeakWorkflow:
         return result
 
     def _handle(self, candidate: LeakCandidate, *, incidental: bool) -> CandidateResult | None:
-        """Identify and stop one candidate. Return None if its key has already been handled.
+        """Identify and stop one candidate. Return None if its key was handled or is postponed.
 
         `incidental` marks a hash that appears next to other keys. If it matches no key, the result
         is `NO_MATCH`. Its key is stopped only if it still works and the operator confirms that it
@@ -226,6 +277,10 @@ class _LeakWorkflow:
         try:
             if isinstance(candidate, ShortId) and not self._confirm_short_id(key):
                 stop = _describe_unconfirmed_short_id(key)
+            elif self._should_wait_for(key):
+                self.missing_keys.append(key)
+                self._handled_hashes.add(key.candidate.hash)
+                return None
             else:
                 stop = self._confirm_and_stop(key, incidental=incidental)
         except CancelledError:

@@ -166,12 +166,14 @@ def _rotate(
         baselines: by target, the served key at the time of an earlier attempt at this request.
     """
 
-    def rotate_target(operation: Operation) -> Outcome:
+    def rotate_target(operation: Operation, missing_key: str | None = None) -> Outcome:
+        # If a daemon has replaced a missing key during the wait, that rotation fulfills the request.
+        baseline = RequestBaseline(missing_key) if missing_key else baselines.get(operation.name)
         operator_request = OperatorRequest(
             names_target=request.names is not None,
             compromised=request.compromised,
             overwrite_foreign=request.overwrite_foreign,
-            baseline=baselines.get(operation.name),
+            baseline=baseline,
         )
         return rotate_key(
             operation, operator_request, allow_newer_ledgers=request.allow_newer_ledgers
@@ -189,6 +191,7 @@ def _rotate(
         prepare=_require_unlocked_database if request.compromised else lambda *_: None,
         confirm=confirm_texts if request.overwrite_foreign else lambda *_: None,
         on_outcome=on_outcome,
+        retry_missing=rotate_target,
     )
 
 

@@ -41,6 +41,7 @@ from rotator.engine.observation.resolve_plan import resolve_plan
 from rotator.engine.observation.secret_fields import extract_key
 from rotator.errors import ServiceError
 from rotator.services.common.connection import map_in_threads
+from rotator.services.common.missing_keys import is_served_and_accepted
 from rotator.services.status.report import StatusReport, StatusRow, get_sort_key
 
 MAX_POLICY_LOOKUPS = 200
@@ -366,6 +367,10 @@ def _resolve_for_check(context: Context, observation: Observation) -> None:
     if observation.snapshot.observed_ledger.error is not None:
         satisfy_needs(context, observation, (NeedSecretValue(),))
     _resolve_without_values(context, observation)
+    snapshot = observation.snapshot
+    if snapshot.served and snapshot.find_served_key_problem(snapshot.vault_now) is Reason.GONE:
+        is_accepted = is_served_and_accepted(context, snapshot.target.name, snapshot.served.hash)
+        observation.snapshot = replace(snapshot, served_key_accepted=is_accepted or None)
 
 
 def _resolve_with_values(context: Context, observation: Observation) -> None:

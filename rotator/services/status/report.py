@@ -72,7 +72,7 @@ class StatusRow:
     def has_usable_key(self) -> bool:
         """Whether the target serves a key, and nothing is known to reject its requests."""
         healthy = self.state is not TargetState.FOREIGN and not self.view.rejections
-        return self.view.served is not None and healthy
+        return self.view.served is not None and healthy and not self.view.is_key_missing
 
     @property
     def is_at_limit(self) -> bool:

@@ -139,7 +139,7 @@ def _key_fields(result: KeyResult) -> dict[str, Any]:
     role = "management" if leak.is_management_key else str(leak.owner.role)
     return {
         "key": result.key.hash,
-        "role": "other_account" if leak.is_in_another_account else role,
+        "role": "other_account" if leak.is_missing else role,
         "target": leak.owner.target,
         "worked": leak.works,
         "refused": stop.is_rejected,

@@ -28,7 +28,7 @@ def test_leaked_stops_visible_keys_and_says_how_to_stop_the_others(
     assert completed.returncode == 3
     assert not works(stand, own)
     assert works(stand, stand.value())
-    assert "a workspace or an account that your management key cannot access" in completed.stdout
+    assert "recently deleted, or it belongs to another account or workspace" in completed.stdout
     assert "with a management key that has access to it" in completed.stderr
     result = leaked(stand, hashed(key_in_other_workspace), "--yes")
     assert "belongs to another workspace or account" in result.stderr

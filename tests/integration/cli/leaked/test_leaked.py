@@ -356,7 +356,7 @@ def test_a_key_of_another_account_is_reported_as_out_of_reach(stand: Stand) -> N
     )
     result = leaked(stand, leaked_key, "--yes")
     assert result.returncode == 3, result.stderr
-    assert "a workspace or an account that your management key cannot access." in result.stdout
+    assert "recently deleted, or it belongs to another account or workspace." in result.stdout
 
 
 @pytest.mark.parametrize("arranged", ["429", "500"])

@@ -104,7 +104,10 @@ def test_the_least_disruptive_strategy_depends_on_who_uses_the_key(
             ),
             "store it in the location that file k specifies. Then delete the old key",
         ),
-        (LeakAssessment(works=True, is_listed=False, owner=SERVED), "see `rotator status chat`"),
+        (
+            LeakAssessment(works=True, is_listed=False, owner=SERVED, is_missing=True),
+            "see `rotator status chat`",
+        ),
     ],
 )
 def test_a_leak_that_needs_manual_action_describes_that_action(
