@@ -198,8 +198,8 @@ def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(
     sent.clear()
     collect = notifications.collect_alerts
 
-    def collect_without_the_rule(*arguments):
-        alerts = collect(*arguments)
+    def collect_without_the_rule(*arguments, **options):
+        alerts = collect(*arguments, **options)
         return {subject: alerts[subject] for subject in alerts if " disabled " not in subject}
 
     monkeypatch.setattr(notifications, "collect_alerts", collect_without_the_rule)

@@ -197,16 +197,22 @@ def test_leaked_reports_a_failed_delivery_in_its_json(app):
     assert "exit code 7" in document["detail"]
 
 
-def test_no_hook_runs_until_every_leaked_key_is_disabled(app):
+def test_no_hook_delays_the_disabling_of_a_leaked_key(app):
     search = app.stand.make_key()
     app.stand.put(search, "search")
     target = '[[target]]\nname = "search"\nsecret = "secret/apps/search"\n'
-    app.configure(app.hook("billing"), app.hook("search", target="search"), target)
+    # The first target's hook ends only after the hook of the second, whose key is then disabled.
+    done = app.folder / "search-restarted"
+    slow = app.hook("billing", f"until test -e {done}; do sleep 0.05; done")
+    app.configure(slow, app.hook("search", f"touch {done}", target="search"), target)
     app.wait()
+    assert not done.exists()
     assert leak(app, app.first, search).returncode == 0
-    steps = [event["event"] for event in app.stand.events() if event["phase"] == "intent"]
-    steps = [step for step in steps if step in ("key.disable", "hook.run")]
-    assert steps == ["key.disable", "key.disable", "hook.run", "hook.run"]
+    intents = [event for event in app.stand.events() if event["phase"] == "intent"]
+    for name in (NAME, "search"):
+        steps = [event["event"] for event in intents if event.get("target") == name]
+        steps = [step for step in steps if step in ("key.disable", "hook.run")]
+        assert steps == ["key.disable", "hook.run"]
 
 
 def test_a_leaked_key_that_is_written_back_into_the_store_is_never_delivered(app):
