@@ -203,8 +203,8 @@ def test_no_hook_delays_the_disabling_of_a_leaked_key(app):
     target = '[[target]]\nname = "search"\nsecret = "secret/apps/search"\n'
     # The first target's hook ends only after the hook of the second, whose key is then disabled.
     done = app.folder / "search-restarted"
-    slow = app.hook("billing", f"until test -e {done}; do sleep 0.05; done")
-    app.configure(slow, app.hook("search", f"touch {done}", target="search"), target)
+    slow = app.hook("billing", f"until test -e {done.name}; do sleep 0.05; done")
+    app.configure(slow, app.hook("search", f"touch {done.name}", target="search"), target)
     app.wait()
     assert not done.exists()
     assert leak(app, app.first, search).returncode == 0
