@@ -64,6 +64,10 @@ _RETURNING_OPTION = re.compile(r"-[a-zA-Z]*d[a-zA-Z]*|-D|--(detach(=true)?|wait|
 _ECOSYSTEM_SUFFIXES = frozenset({".js", ".cjs", ".mjs", ".json", ".json5", ".yml", ".yaml"})
 _ECOSYSTEM_NAME = re.compile(r"ecosystem|pm2|^process\.")
 _ECOSYSTEM_CONTENT = re.compile(r"""\bapps["']?\s*:""")
+_SYSTEMD_SUFFIXES = frozenset({".service", ".conf", ".container"})
+_SYSTEMD_SECTION = re.compile(r"^\s*\[(Service|Container|Manager)\]", re.MULTILINE)
+_SYSTEMD_RELOAD = re.compile(r"daemon-re(load|exec)\b.*[;&\n]\s*\S")
+"""A reload that another command follows. One after the restart would come too late."""
 
 _SET_BY_SHELL = frozenset({"PWD", "OLDPWD", "IFS", "PPID"})
 _COMMAND_SEPARATOR = re.compile(r"[;&|\n()]")
@@ -145,6 +149,12 @@ def describe_foreground_command(command: SimpleCommand) -> str:
 
 def list_restart_warnings(command: str, key_files: Sequence[str] = ()) -> Iterator[str]:
     """Yield a warning for each part of a restart command that may leave the old key in use."""
+    if command and not _SYSTEMD_RELOAD.search(command):
+        for file in filter(_is_cached_by_systemd, map(Path, key_files)):
+            yield (
+                f"systemd caches {file.name}, so a restarted service keeps the old key. Begin the "
+                "command with `systemctl daemon-reload &&`, with --user for a user's service"
+            )
     for words in _split_commands(command):
         is_compose = bool({"compose", "docker-compose", "podman-compose"} & words)
         is_container = is_compose or bool({"docker", "podman"} & words)
@@ -161,6 +171,13 @@ def list_restart_warnings(command: str, key_files: Sequence[str] = ()) -> Iterat
             )
         elif "pm2" in words and {"restart", "reload"} & words:
             yield from _list_pm2_warnings(words, key_files)
+
+
+def _is_cached_by_systemd(file: Path) -> bool:
+    """Return whether systemd reads a file only at a reload, unlike an ``EnvironmentFile``."""
+    return file.suffix in _SYSTEMD_SUFFIXES and bool(
+        file.parent.name == "environment.d" or _SYSTEMD_SECTION.search(read_project_file(file))
+    )
 
 
 def _list_pm2_warnings(words: set[str], key_files: Sequence[str]) -> Iterator[str]:

@@ -88,6 +88,35 @@ def test_restart_commands_that_may_keep_the_old_key_get_a_warning(command, advic
 
 
 @pytest.mark.parametrize(
+    ("name", "header", "is_cached"),
+    [
+        ("web.service", "[Unit]\n[Service]\nEnvironment=", True),
+        ("web.service.d/override.conf", "[Service]\nEnvironment=", True),
+        ("web.container", "[Container]\nEnvironment=", True),
+        ("user.conf", "[Manager]\nDefaultEnvironment=", True),
+        ("environment.d/web.conf", "", True),
+        ("web.service.d/variables.conf", "", False),
+        (".env.service", "", False),
+        ("settings.ini", "[Service]\n", False),
+    ],
+)
+def test_a_file_that_systemd_caches_needs_a_reload_before_the_restart(
+    tmp_path, name, header, is_cached
+):
+    file = tmp_path / name
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(f"{header}API_KEY={KEY}\n")
+
+    def warns(command):
+        return "daemon-reload" in "".join(list_restart_warnings(command, [str(file)]))
+
+    assert warns("systemctl --user try-restart web") is is_cached
+    assert warns("systemctl restart web; systemctl daemon-reload") is is_cached
+    assert not warns("sudo systemctl daemon-reload && sudo systemctl restart web")
+    assert not warns("")
+
+
+@pytest.mark.parametrize(
     ("command", "missing"),
     [
         ("gh secret set KEY", ["GH_TOKEN"]),
