@@ -149,7 +149,8 @@ def describe_exhausted_limit(snapshot: Snapshot) -> str:
     if budget is None or not budget.is_exhausted():
         return ""
     until = format_until_reset(get_limit_period_end(budget.limit.reset, now))
-    return f"has spent {format_money(budget.reported_spent)} of {format_exact_money(budget.limit_amount)}: requests are rejected {until}"
+    requests = "requests" if budget.limit_amount else "paid requests"
+    return f"has spent {format_money(budget.reported_spent)} of {format_exact_money(budget.limit_amount)}: {requests} are rejected {until}"
 
 
 def get_current_period_start(snapshot: Snapshot, reset: LimitReset | None) -> datetime | None:
@@ -417,5 +418,6 @@ def _build_limit_reached_finding(
     the finding says that the limit must be raised.
     """
     resets_at = get_limit_period_end(reset, snapshot.earliest_now) if limit else None
-    detail = f"{format_exact_money(limit)} limit reached. Requests are rejected {format_until_reset(resets_at)}.{source}"
+    requests = "Requests" if limit else "Paid requests"  # a limit of 0 still allows free models
+    detail = f"{format_exact_money(limit)} limit reached. {requests} are rejected {format_until_reset(resets_at)}.{source}"
     return Finding(Reason.LIMIT_SPENT, detail)

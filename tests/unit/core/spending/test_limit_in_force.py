@@ -13,6 +13,7 @@ from rotator.core.spending.thresholds import (
     check_limit_exhausted,
     check_nearly_spent,
     compute_budget_usage,
+    describe_exhausted_limit,
     plan_limit_warning,
 )
 from rotator.core.target import KeySettings
@@ -140,3 +141,9 @@ def test_add_raises_and_lowers_only_the_target_s_own_working_old_keys(old_limit)
         replace(with_old_key(), served_by_peers={B: frozenset({"other"})}),
     ):
         assert B not in shares(snapshot)
+
+
+def test_a_limit_of_zero_is_not_said_to_stop_free_models():
+    observed = observe(0, 0, limit=0.0, deleted=0)
+    assert "$0 limit reached. Paid requests are rejected" in check_limit_exhausted(observed).detail
+    assert "of $0: paid requests are rejected" in describe_exhausted_limit(observed)
