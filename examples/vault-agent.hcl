@@ -19,7 +19,7 @@ auto_auth {
 }
 
 template_config {
-  static_secret_render_interval = "5m" # how often the agent polls for a new key
+  static_secret_render_interval = "30s" # after a leaked key is revoked, requests fail until the next poll
 }
 
 env_template "OPENROUTER_API_KEY" {

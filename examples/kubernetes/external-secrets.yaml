@@ -1,5 +1,6 @@
 # The External Secrets Operator copies the key from Vault into a Secret, and Reloader restarts the
-# pods when the Secret changes.
+# pods when the Secret changes. Set Reloader's `reloadOnCreate` and `syncAfterRestart`, or it misses
+# a change that happens while it is down.
 #
 # The pods' service account `billing` needs a role in Vault:
 #
@@ -13,6 +14,8 @@ spec:
   provider:
     vault:
       server: https://vault.vault.svc:8200
+      # A Secret in this namespace, with Vault's CA as `ca.crt`. Omit this for a public CA.
+      caProvider: {type: Secret, name: vault-ca, key: ca.crt}
       path: secret
       version: v2
       auth:
@@ -28,7 +31,7 @@ kind: ExternalSecret
 metadata:
   name: billing-openrouter
 spec:
-  refreshInterval: 5m    # how often the operator polls for a new key
+  refreshInterval: 30s    # after a leaked key is revoked, requests fail until the next poll
   secretStoreRef:
     name: vault
   data:
@@ -47,6 +50,7 @@ kind: Deployment
 metadata:
   name: billing
   annotations:
+    # Omit this on a CronJob, which needs no restart: Reloader would start an unscheduled Job.
     reloader.stakater.com/auto: "true"
 spec:
   selector:

@@ -10,6 +10,8 @@ metadata:
   name: vault
 spec:
   address: https://vault.vault.svc:8200
+  # A Secret in this namespace, with Vault's CA as `ca.crt`. Omit this for a public CA.
+  caCertSecretRef: vault-ca
   skipTLSVerify: false
 ---
 apiVersion: secrets.hashicorp.com/v1beta1
@@ -34,13 +36,14 @@ spec:
   type: kv-v2
   mount: secret
   path: apps/billing
-  refreshAfter: 5m    # how often the operator polls for a new key
+  refreshAfter: 30s    # after a leaked key is revoked, requests fail until the next poll
   destination:
     create: true
     name: billing-openrouter
     transformation:
       excludeRaw: true
       includes: [^OPENROUTER_API_KEY$]
+  # Omit this for a CronJob, which needs no restart, because each Job reads the Secret again.
   rolloutRestartTargets:
     - kind: Deployment
       name: billing

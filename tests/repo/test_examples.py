@@ -93,7 +93,7 @@ def test_a_service_that_vault_agent_restarts_never_fails(
         changes = {
             "https://vault.example.com:8200": real_vault.address,
             "/etc/billing": str(tmp_path),
-            '"5m"': '"1s"',
+            '"30s"': '"1s"',
             "apps/billing": "apps/billing-api",
             '"/opt/billing/bin/serve"': f'"{sys.executable}", "{service}", "{host}"',
         }

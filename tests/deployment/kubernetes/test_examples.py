@@ -38,6 +38,9 @@ def test_the_api_server_accepts_each_object_and_the_pods_use_the_operator_s_secr
             external["spec"]["secretStoreRef"]["name"] == objects["SecretStore"]["metadata"]["name"]
         )
         assert deployment["metadata"]["annotations"]["reloader.stakater.com/auto"] == "true"
+        assert (
+            objects["SecretStore"]["spec"]["provider"]["vault"]["caProvider"]["name"] == "vault-ca"
+        )
     else:
         secret = objects["VaultStaticSecret"]["spec"]
         assert secret["destination"]["name"] == used
@@ -46,3 +49,4 @@ def test_the_api_server_accepts_each_object_and_the_pods_use_the_operator_s_secr
         assert objects["VaultAuth"]["spec"]["vaultConnectionRef"] == connection
         restarted = {"kind": "Deployment", "name": deployment["metadata"]["name"]}
         assert secret["rolloutRestartTargets"] == [restarted]
+        assert objects["VaultConnection"]["spec"]["caCertSecretRef"] == "vault-ca"

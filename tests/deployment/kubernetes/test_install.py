@@ -16,6 +16,7 @@ from tests.deployment.kubernetes.installation import (
     prepare_installation,
 )
 from tests.support.docs.guides import blocks
+from tests.support.paths import ROOT
 
 
 @pytest.fixture(scope="module")
@@ -118,6 +119,12 @@ def test_the_rest_of_the_guide_revokes_a_key_changes_the_configuration_and_unins
     installed.follow_guide(until="rotator leaked")
     assert "Revoked" in installed.output_of("rotator leaked")
     assert site.served() != leaked
+
+    # The guide has applied only the other operator's example.
+    example = str(ROOT / "examples/kubernetes/external-secrets.yaml")
+    installed.cluster.kubectl("--namespace", "billing", "apply", "--filename", example)
+    installed.follow_guide(until="force-sync")
+    assert installed.output_of("force-sync").count("annotated") == 2
 
     before = set(installed.pods())
     site.edit("cluster.toml", 'every = "30d"', 'every = "31d"')
