@@ -21,7 +21,7 @@ from tests.applications.model import (
     Target,
     read_active_key,
 )
-from tests.support.engine.incidents import CUT_OFF, classify_incident
+from tests.support.engine.incidents import CUT_OFF, UNUSED_SUCCESSOR, classify_incident
 
 DEADLINE = timedelta(days=4 + 7)
 """The grace period that `add` writes, and the default drain deadline."""
@@ -177,7 +177,8 @@ class Checker:
         for event in self._machine.read_new_events():
             if event["event"] != "target.attention":
                 continue
-            kind = classify_incident(event["detail"])
+            detail = event["detail"]
+            kind = CUT_OFF if UNUSED_SUCCESSOR in detail else classify_incident(detail)
             is_leak = kind == CUT_OFF and event["key_hash"] in self._leaked
             if kind and not is_leak:
                 self._report("no reset or routine rotation is an incident", str(event))

@@ -7,23 +7,28 @@ follows it, and not another finding, because the key's last user may have been a
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 
 from rotator.core.formatting import short_hash
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import RetiringKey
+from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.actions import Action, DisableOldKey, Finding, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.rules.drain_activity import is_use_after
-from rotator.core.rules.spending_readings import apply_reading
+from rotator.core.rules.spending_readings import REVOKED_IN_USE, apply_reading, is_idleness_expected
 from rotator.core.rules.switching import (
     LATE_USE_REPORTED_FOR,
     list_newer_old_keys,
     was_newer_key_used,
     was_used_late,
 )
+from rotator.core.spending.limits import get_key_spending
 from rotator.core.target import AccessState
+
+_MIN_SUCCESSOR_IDLE = timedelta(hours=6)
+_MAX_SUCCESSOR_IDLE = timedelta(hours=48)
 
 
 def find_key_disabled_in_use(snapshot: Snapshot, action: Action) -> RetiringKey | None:
@@ -69,3 +74,43 @@ def check_cut_off(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
         "until it loads the new key."
     )
     return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
+
+
+def check_unused_successor(snapshot: Snapshot) -> Finding | None:
+    """Return the incident for a served key that was revoked in use, if no newer key has spent.
+
+    Such a key cannot be used late. Only spending counts, because a rejected request or rotator's own
+    test may move `last_used_at`. The resync's listing has the figures, so this needs no request.
+    """
+    served = snapshot.find_served_key()
+    if served is None or snapshot.listing is None or not snapshot.target.is_configured:
+        return None
+    ledger = snapshot.ledger
+    old_keys = (*ledger.retiring, *ledger.deleted)
+    entry = next((key for key in old_keys if _is_unreported(ledger, key.hash)), None)
+    if entry is None or snapshot.is_key_valid(entry.hash) or is_idleness_expected(snapshot, entry):
+        return None
+    idle = min(snapshot.listing.started_at, snapshot.earliest_now) - entry.since
+    if not _MIN_SUCCESSOR_IDLE <= idle <= _MAX_SUCCESSOR_IDLE:
+        return None
+    newer = (get_key_spending(snapshot, key) for key in old_keys if key.since > entry.since)
+    if served.usage != 0 or any(spent and (spent.credits + spent.byok).total for spent in newer):
+        return None
+    detail = (
+        f"The old key {short_hash(entry.hash)} had recently spent when it was revoked, but no newer "
+        f"key has spent since {entry.since:%Y-%m-%d %H:%M} UTC. If the application is running, its "
+        f"requests may fail. Check that it has loaded the new key {short_hash(served.hash)}."
+    )
+    return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
+
+
+def build_reported_edit(ledger: Ledger | None, key_hash: str | None) -> edits.SetFields | None:
+    """Return the edit after which `check_unused_successor` ignores a key, if one is needed now."""
+    if ledger is None or ledger.claim is not None or not _is_unreported(ledger, key_hash):
+        return None
+    extensions = {**(ledger.extensions or {}), REVOKED_IN_USE: {key_hash: False}}
+    return edits.SetFields("look", {"extensions": extensions})
+
+
+def _is_unreported(ledger: Ledger, key_hash: str | None) -> bool:
+    return (ledger.extensions or {}).get(REVOKED_IN_USE) == {key_hash: True}

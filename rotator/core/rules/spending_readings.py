@@ -19,9 +19,17 @@ from datetime import datetime, timedelta
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger, RemovalMode, RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.spending.limits import get_key_spending
+from rotator.core.spending.thresholds import check_limit_exhausted
 
 MAX_BILLING_DELAY = timedelta(minutes=15)
 """How long after a request its cost may still be added to the key's spending."""
+
+REVOKED_IN_USE = "revoked_in_use"
+"""The entry of `Ledger.extensions` for the last served key that was revoked on a day of spending.
+
+It maps the key's hash to whether `cut_off` may still report the key.
+"""
 
 
 def _get_billing_delay(policy: RetirementPolicy) -> timedelta:
@@ -117,15 +125,46 @@ def apply_first_reading(snapshot: Snapshot, before: Ledger, after: Ledger) -> Le
     """Return the edited ledger `after`, with the spending of a served key that the edit retired.
 
     A rotation has just looked the key up, so this first reading needs no extra request, and it is
-    also available to a cron job that exits right after the rotation. `after` is returned unchanged
+    also available to a cron job that exits right after the rotation. The total is not recorded
     if no key was retired, if the key was not observed or gets no grace period, or if the snapshot
     was taken after the grace period began.
     """
     entry = after.find_retiring_key(before.served.hash) if before.served is not None else None
-    key = snapshot.find_key(entry.hash) if entry is not None else None
-    if entry is None or key is None:
+    if entry is None:
+        return after
+    after = _note_revocation(snapshot, entry, after)
+    if (key := snapshot.find_key(entry.hash)) is None:
         return after
     was_read_before_grace = snapshot.vault_now <= entry.since + VAULT_CLOCK_RESOLUTION
     if entry.removal is not RemovalMode.AFTER_GRACE or not was_read_before_grace:
         return after
     return after.with_retiring_key(replace(entry, usage=key.usage))
+
+
+def _note_revocation(snapshot: Snapshot, entry: RetiringKey, ledger: Ledger) -> Ledger:
+    """Record that a key was revoked in use. Its daily counter no longer shows that after midnight."""
+    lookup = snapshot.find_lookup(entry.hash)
+    is_revoked = entry.compromised or (lookup and (lookup.key is None or lookup.key.disabled))
+    reading = get_key_spending(snapshot, entry)
+    if not is_revoked or reading is None or snapshot.now - reading.seen_at > timedelta(days=1):
+        return ledger
+    spent = reading.credits + reading.byok
+    # A single run knows a deleted key only from the stored usage, which has no daily counter.
+    recent_amount = spent.weekly if spent.daily is None else spent.daily
+    if not recent_amount or is_idleness_expected(snapshot, entry):
+        return ledger
+    extensions = ledger.extensions or {}
+    if extensions.get(REVOKED_IN_USE) == {entry.hash: False}:
+        return ledger  # the key was reported, and then written back into the secret
+    return replace(ledger, extensions={**extensions, REVOKED_IN_USE: {entry.hash: True}})
+
+
+def is_idleness_expected(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether a revoked key's successor may stay unused without needing an operator."""
+    if snapshot.target.is_customer or snapshot.ledger.paused:
+        return True
+    # The spending of a shared key may have been another application's.
+    is_shared = entry.elsewhere or snapshot.served_by_peers.get(entry.hash)
+    return bool(
+        is_shared or snapshot.peer_entries.get(entry.hash) or check_limit_exhausted(snapshot)
+    )

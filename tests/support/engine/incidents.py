@@ -3,6 +3,7 @@
 LIMIT_LOWERED = "to enforce the configured"
 LIMIT_RAISED = "so the key can spend again"
 CUT_OFF = "If that was your application"
+UNUSED_SUCCESSOR = "If the application is running, its requests may fail."
 
 
 def classify_incident(detail: str) -> str | None:

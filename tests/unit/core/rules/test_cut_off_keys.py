@@ -1,24 +1,41 @@
-"""Which actions disable a key that is in use."""
+"""Which actions disable a key that is in use, and when an unused successor is an incident."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import Deactivation, SpendingReading
+from rotator.core.model.snapshot import PeerEntry
 from rotator.core.reasons import Reason
-from rotator.core.rules.cut_off import find_key_disabled_in_use
+from rotator.core.rules.cut_off import (
+    build_reported_edit,
+    check_unused_successor,
+    find_key_disabled_in_use,
+)
+from rotator.core.rules.spending_readings import REVOKED_IN_USE, apply_first_reading
 from rotator.core.target import AccessState, RotationPolicy
 from tests.support.samples.builders import (
     DAY,
     HOUR,
     NOW,
+    OTHER_PATH,
+    A,
     B,
+    C,
+    claim,
     issued,
     key_lookups,
     ledger,
+    listing,
     plan,
     retiring,
+    served,
     snapshot,
     target,
+    with_ledger,
 )
 
 
@@ -54,3 +71,104 @@ def test_a_use_during_the_grace_period_counts_only_if_that_period_is_cut_short(
     policy = RotationPolicy(grace=DAY)
     observed = snapshot(ledger(retiring=(entry,)), lookups=lookups, target=target(policy=policy))
     assert bool(find_key_disabled_in_use(observed, plan(observed).action)) is is_reported
+
+
+TODAY = SpendCounters(1, 1, 1, 1)
+EARLIER = SpendCounters(1, 0, 1, 1)
+NOTHING = SpendCounters(0, 0, 0, 0)
+BUSY = issued(B, credits=TODAY)
+UNUSED = issued(A, usage=0, credits=NOTHING, last_used_at=NOW)
+PENDING = {REVOKED_IN_USE: {B: True}}
+EXHAUSTED = {"limit": 0, "limit_remaining": 0}
+EXEMPTIONS = [
+    {"target": target(name="users/acme")},
+    {"served_by_peers": {B: frozenset({"search"})}},
+    {"peer_entries": {B: (PeerEntry(target(name="search"), retiring(B), ledger().policy),)}},
+]
+
+
+def is_noted(key=BUSY, why=Reason.COMPROMISED, extensions=None, elsewhere=(), **changes):
+    """Replace the served key B, and return whether the ledger says that it was revoked in use."""
+    before = ledger(served=served(B))
+    after = ledger(retiring=(retiring(B, why, elsewhere=elsewhere),), extensions=extensions)
+    observed = snapshot(
+        before, lookups=key_lookups(key) if key else key_lookups(gone=(B,)), **changes
+    )
+    return apply_first_reading(observed, before, after).extensions == PENDING
+
+
+def observe_later(*keys, hours=7, **changes):
+    entry = retiring(B, Reason.COMPROMISED, since=NOW - hours * HOUR)
+    stored = ledger(retiring=(entry,), extensions=PENDING)
+    return replace(snapshot(stored, listing=listing(UNUSED, *keys)), **changes)
+
+
+def test_only_a_revoked_key_with_spending_that_day_is_noted():
+    assert is_noted()
+    assert is_noted(issued(B, credits=NOTHING, byok=TODAY))
+    assert is_noted(replace(BUSY, disabled=True), Reason.SUPERSEDED)
+    assert not is_noted(why=Reason.SUPERSEDED)
+    assert not is_noted(issued(B, credits=EARLIER, last_used_at=NOW))
+    assert not is_noted(None)
+
+
+@pytest.mark.parametrize(("hours", "expected"), [(1, True), (25, False)])
+def test_a_deleted_key_is_judged_by_its_last_reading_if_that_is_recent(hours, expected):
+    reading = SpendingReading(NOW - hours * HOUR, TODAY, NOTHING)
+    assert is_noted(None, Reason.SUPERSEDED, last_spending={B: reading}) is expected
+
+
+@pytest.mark.parametrize(("hours", "expected"), [(5.9, False), (6, True), (48, True), (49, False)])
+def test_an_unused_successor_is_reported_after_6_to_48_hours(hours, expected):
+    assert bool(check_unused_successor(observe_later(hours=hours))) is expected
+
+
+@pytest.mark.parametrize("changes", EXEMPTIONS)
+def test_an_unused_successor_of_a_customer_s_or_a_shared_key_is_exempt(changes):
+    assert not is_noted(**changes)
+    assert check_unused_successor(observe_later(**changes)) is None
+
+
+def test_a_key_that_another_field_held_counts_as_shared():
+    assert not is_noted(elsewhere=(OTHER_PATH,))
+
+
+def test_an_exhausted_limit_explains_an_unused_successor():
+    assert not is_noted(replace(BUSY, **EXHAUSTED))
+    assert check_unused_successor(observe_later(replace(UNUSED, **EXHAUSTED))) is None
+    paused = Deactivation(why=Reason.OVER_LIMIT, at=NOW)
+    assert check_unused_successor(with_ledger(observe_later(), paused=paused)) is None
+
+
+@pytest.mark.parametrize(
+    "observed",
+    [
+        pytest.param(observe_later(issued(A, usage=0.01)), id="spent"),
+        pytest.param(observe_later(issued(A, usage=None)), id="spending unknown"),
+        pytest.param(observe_later(BUSY), id="old key works"),
+        pytest.param(observe_later(listing=listing(UNUSED, at=NOW - 2 * HOUR)), id="old listing"),
+        pytest.param(observe_later(listing=None, lookups=key_lookups(UNUSED)), id="no listing"),
+        pytest.param(observe_later(target=target(is_configured=False)), id="removed"),
+    ],
+)
+def test_there_is_no_incident_without_evidence_of_an_outage(observed):
+    assert check_unused_successor(observed) is None
+
+
+@pytest.mark.parametrize(("hours", "expected"), [(1, False), (9, True)])
+def test_the_spending_of_a_deleted_key_counts_only_if_that_key_is_newer(hours, expected):
+    observed = observe_later(last_spending={C: SpendingReading(NOW, NOTHING, EARLIER)})
+    observed = with_ledger(observed, deleted=(retiring(C, since=NOW - hours * HOUR),))
+    assert bool(check_unused_successor(observed)) is expected
+
+
+def test_a_reported_key_stays_reported_even_if_it_is_written_back():
+    observed = observe_later()
+    reported = build_reported_edit(observed.ledger, B).apply(observed.ledger)
+    assert build_reported_edit(reported, B) is None
+    assert check_unused_successor(with_ledger(observed, extensions=reported.extensions)) is None
+    assert not is_noted(extensions=reported.extensions)
+
+
+def test_the_report_waits_for_another_process_s_claim():
+    assert build_reported_edit(ledger(extensions=PENDING, claim=claim()), B) is None
