@@ -112,7 +112,9 @@ def _note_replaced_delivery(ledger: Ledger, new_key: str) -> Ledger:
     An unfinished delivery may have given the application the outgoing key. So if the key from before
     that delivery returns, as in a rollback, it must be delivered again although it was announced.
     """
-    outgoing = ledger.served or ledger.find_last_retired_key()
+    # While the field had no key, the outgoing key may have been deleted.
+    old_keys = (key for key in (*ledger.retiring, *ledger.deleted) if not key.never_served)
+    outgoing = ledger.served or max(old_keys, key=RetiringKey.get_serving_order, default=None)
     if outgoing is None or outgoing.hash == new_key or ledger.announced not in ("", new_key):
         return ledger
     return replace(ledger, announced=outgoing.hash)

@@ -16,7 +16,8 @@ from rotator.engine.reconcile import reconcile
 from rotator.engine.storage.incidents import read_incidents
 from tests.support.engine.delivery_harness import DeliveryHarness
 from tests.support.engine.harness import PATH, POLICY, target
-from tests.support.fakes.applications import RESTART
+from tests.support.engine.invariants import FIELD
+from tests.support.fakes.applications import PUSH, RESTART
 from tests.support.fakes.faults import Kind
 
 MINUTE = timedelta(minutes=1)
@@ -146,8 +147,10 @@ def test_a_leaked_key_that_works_again_is_replaced_and_disabled_immediately() ->
     contest = Contest("revoked")
     contest.repair_first_put_back()
     contest.put_back()
+    listing = list_account_keys(contest.context, frozenset())
     contest.account.change(contest.old, disabled=False)
-    contest.run()
+    observation = observe_with_listing(contest.context, target(), None, listing)
+    reconcile(contest.context, target(), observation=observation)
     assert contest.works()
     assert not contest.account.accepts(contest.old)
 
@@ -164,7 +167,7 @@ def test_an_emptied_field_is_refilled_immediately(contest: Contest) -> None:
 
 def test_the_displaced_key_keeps_working_during_the_wait() -> None:
     drain = replace(POLICY.drain, quiet_for=MINUTE, deadline=2 * MINUTE)
-    contest = Contest("revoked", policy=replace(POLICY, grace=MINUTE, drain=drain))
+    contest = Contest("revoked", hooks=(), policy=replace(POLICY, grace=MINUTE, drain=drain))
     contest.repair_first_put_back()
     displaced = contest.served_hash()
     contest.put_back()
@@ -196,3 +199,25 @@ def test_a_misdated_or_abandoned_key_delays_no_repair(contest: Contest, change) 
     contest.vault.put("state/targets/app", ledger | {"retiring": retiring})
     contest.run()
     assert contest.works()
+
+
+def test_a_key_is_pushed_again_if_its_partly_delivered_successor_was_deleted() -> None:
+    contest = Contest("working", hooks=(PUSH, RESTART))
+    delivered = contest.vault.current(PATH)
+    contest.faults.choose = lambda *call: Kind.ERROR if "restart" in call else None
+    contest.run(request=OperatorRequest())
+    contest.faults.choose = lambda *_: None
+    successor = contest.served_hash()
+    contest.clock.advance(MINUTE)
+    contest.has_served.clear()
+    contest.vault.put(PATH, {"OTHER": "stays", FIELD: "placeholder"})
+    contest.exempt_keys.add(contest.served_hash())
+    del contest.account.keys[successor]
+    contest.run()
+    ledger = contest.vault.current("state/targets/app")
+    *retiring, deleted = ledger["retiring"]
+    contest.vault.put("state/targets/app", ledger | {"retiring": retiring, "deleted": [deleted]})
+    assert not contest.ledger().tracks_key(successor)
+    contest.vault.put(PATH, delivered)
+    contest.run()
+    assert contest.applications.pushed["app"] == contest.served_hash()
