@@ -179,11 +179,15 @@ def _needs_lookup(snapshot: Snapshot, served: ServedKey) -> bool:
 
     A rotation has just verified its key, so the usual delivery needs no request to OpenRouter.
     """
-    if served.claimed_at is None and is_deliverable(snapshot, served):
-        # A key that was put back may have been deleted in the console, even since the last listing.
-        return served.hash not in snapshot.lookups
     if snapshot.find_lookup(served.hash) is not None:
-        return False
+        # A key that was put back may have been deleted in the console since the last listing.
+        put_back = snapshot.ledger.put_back
+        is_put_back = put_back is not None and put_back.hash == served.hash
+        return (
+            is_put_back and served.hash not in snapshot.lookups and is_deliverable(snapshot, served)
+        )
+    if served.claimed_at is None:
+        return True
     is_repeated = snapshot.ledger.failure is not None or not snapshot.ledger.is_delivery_pending
     is_unverified = is_repeated or snapshot.listing is not None
     return served.has_removal_claim or (snapshot.delivers_key and is_unverified)
