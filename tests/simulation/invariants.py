@@ -25,8 +25,8 @@ exempts exactly these consequences, and nothing else:
   match again.
 * A new key's lifetime limit is too high by what an earlier key spent between its last poll and its
   deletion by the operator. OpenRouter does not report a deleted key's spending.
-* A new key's limit is too high, because applications spent more after the lookup that determined
-  it, or because a key was pasted too late for the ledger to record it before the create was sent.
+* A new key's limit is too high, because applications spent more than the lookup for it
+  showed, or because a key was pasted too late for the ledger to record it before the create was sent.
   That create may take effect much later, but its key is never published over the pasted key.
 
 The invariants of delivery are in `tests.support.engine.delivery_invariants`, and those of the rule for
@@ -478,12 +478,14 @@ class SimulationChecker(InvariantChecker):
         resets = (settings.limit_reset or old.limit_reset) is not None
         if old.limit is None or (settings.limit is not None and resets):
             return
+        lag = timedelta(seconds=self.account.deviations.spending_lag_seconds)
+        unseen_since = sent.at - self.claim_timeout - lag
         limited_at = self.account.limited_at.get(old.hash)
-        if limited_at is not None and limited_at >= sent.at - self.claim_timeout:
-            return  # the process may have read the previous limit
+        if limited_at is not None and limited_at >= unseen_since:
+            return  # the process may have read the previous limit, or less than was spent by then
         max_limit = old.limit if resets else old.limit_remaining or 0.0
         for spent_at, before in self.spent[old.hash]:
-            if spent_at >= sent.at - self.claim_timeout:
+            if spent_at >= unseen_since:
                 max_limit = max(max_limit, before or 0.0)
         marker = parse_marker(old.name)
         created_for_target = marker is not None and marker.target == sent.target.name

@@ -376,7 +376,7 @@ def _enable_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     return True
 
 
-def _delete_key(sim: Simulation, key_hash: str) -> None:
+def delete_key(sim: Simulation, key_hash: str) -> None:
     sim.checker.invalidated_at[key_hash] = sim.scheduler.now()
     sim.checker.usage_at_manual_delete[key_hash] = sim.account.keys[key_hash].usage or 0.0
     sim.account.remove(key_hash)
@@ -385,14 +385,14 @@ def _delete_key(sim: Simulation, key_hash: str) -> None:
 def _delete_served(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     key_hash = _served_key(sim, target)
     if key_hash is not None:
-        _delete_key(sim, key_hash)
+        delete_key(sim, key_hash)
     return key_hash is not None
 
 
 def _delete_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     key_hash = _random_old_key(sim, target, rng)
     if key_hash is not None:
-        _delete_key(sim, key_hash)
+        delete_key(sim, key_hash)
     return key_hash is not None
 
 

@@ -284,6 +284,7 @@ class SimulatedAccount(FakeAccount):
         self.changes = 0
         self.on_limit: Callable[[str], None] = lambda _: None
         self._undo: deque[tuple[datetime, str, IssuedKey | None]] = deque(maxlen=64)
+        self._spending: dict[str, list[tuple[datetime, datetime, IssuedKey, IssuedKey]]] = {}
 
     def make(self, new: NewKeySpec) -> MintedKey:
         minted = super().make(new)
@@ -301,7 +302,45 @@ class SimulatedAccount(FakeAccount):
         if (before.disabled, before.name) != (after.disabled, after.name):
             self.changes += 1
             self._undo.append((self.now(), key_hash, before))
+        if self.deviations.spending_lag_seconds and before.usage != after.usage:
+            began_at = ended_at = self.now()
+            if after.last_used_at != before.last_used_at:
+                # Steady traffic is booked only when it is read, for the time since its last booking.
+                began_at = before.last_used_at or before.created_at
+                ended_at = after.last_used_at
+            self._spending.setdefault(key_hash, []).append((began_at, ended_at, before, after))
         return after
+
+    def as_reported(self, key: IssuedKey) -> IssuedKey:
+        """Return a key without the spending and the use that OpenRouter does not show yet."""
+        if key.hash not in self._spending:
+            return key
+        spent_until = self.now() - timedelta(seconds=self.deviations.spending_lag_seconds)
+        lagging = [entry for entry in self._spending[key.hash] if entry[1] > spent_until]
+        self._spending[key.hash] = lagging
+        hidden = uncounted = 0.0
+        for began_at, ended_at, before, after in lagging:
+            share = (
+                1 if began_at >= spent_until else (ended_at - spent_until) / (ended_at - began_at)
+            )
+            hidden += share * (after.usage - (before.usage or 0.0))
+            uncounted += (before.limit_remaining or 0.0) - (after.limit_remaining or 0.0)
+
+        def without(amount: float | None) -> float | None:
+            return amount and max(round(amount - hidden, 9), 0.0)
+
+        used_until = self.now() - timedelta(seconds=self.deviations.last_used_at_lag_seconds)
+        was_used = key.last_used_at is not None and key.created_at <= used_until
+        remaining = key.limit_remaining
+        return replace(
+            key,
+            usage=without(key.usage),
+            credits=replace(
+                key.credits, total=without(key.credits.total), daily=without(key.credits.daily)
+            ),
+            limit_remaining=None if remaining is None else min(remaining + uncounted, key.limit),
+            last_used_at=min(key.last_used_at, used_until) if was_used else None,
+        )
 
     def set_limit(self, key_hash: str, limit: KeyLimit) -> IssuedKey:
         if key_hash in self.keys:
@@ -358,6 +397,7 @@ class SimulatedIssuer(FakeIssuer):
 
     def _reported(self, key: IssuedKey) -> IssuedKey:
         """Return a key as OpenRouter reports it. The invariant checker sees its true last use."""
+        key = self._sim.account.as_reported(key)
         if self._sim.scenario.last_used_is_frozen and key.last_used_at is not None:
             return replace(key, last_used_at=key.created_at)
         return key

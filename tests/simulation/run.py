@@ -61,6 +61,7 @@ from tests.support.fakes.applications import FakeApplications
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.vault import FakeVault
+from tests.support.scenarios.delays import measured_profile
 
 INSTALLATION = "00112233445566aa"
 HEARTBEAT = 15.0
@@ -352,6 +353,8 @@ class Simulation:
         now = self.scheduler.now
         self.targets = scenario.targets
         self.account, self.vault, self.trail = SimulatedAccount(now), FakeVault(now), FakeTrail(now)
+        if scenario.is_measured:
+            self.account.deviations = measured_profile()
         self.checker = SimulationChecker(
             self.account,
             self.vault,

@@ -382,7 +382,7 @@ RULE_ACTIONS = (
 )
 """The actions that `tests.simulation.key_rule` implements."""
 
-VAULT_ACTIONS = ("undo_rotations", "move_mount")
+VAULT_ACTIONS = ("undo_rotations", "sync_dead_key", "move_mount")
 """The actions that `tests.simulation.vault_changes` implements."""
 
 ALL_STEPS = STEPS | DELIVERY_STEPS
@@ -462,6 +462,7 @@ class Scenario:
         injections: the faults, degradations, operator actions and clock changes.
         hooks: each target's hooks, by its name.
         rule: the first rule for unmanaged keys, or None.
+        is_measured: whether OpenRouter has the delays of `measured_profile`.
     """
 
     seed: int
@@ -476,6 +477,7 @@ class Scenario:
     injections: tuple[Injection, ...]
     hooks: Mapping[str, tuple[HookInfo, ...]] = field(default_factory=dict)
     rule: KeyRule | None = None
+    is_measured: bool = False
 
     @property
     def last_used_is_frozen(self) -> bool:
@@ -524,6 +526,7 @@ def generate_scenario(seed: int) -> Scenario:
         timeout,
         duration,
         tuple(injections),
+        is_measured=random.Random(f"{seed}/provider").random() < 0.5,
     )
     scenario = _add_delivery(scenario) if has_delivery(seed) else scenario
     scenario = _add_rule(scenario) if has_rule(seed) else scenario
@@ -535,7 +538,8 @@ _VAULT_ACTIONS_BY_SEED = {
     9: ("undo_rotations",),
     7: ("move_mount",),
     13: ("move_mount",),
-    14: VAULT_ACTIONS,
+    14: ("undo_rotations", "move_mount"),
+    8: ("sync_dead_key",),
 }
 """By seed modulo 17, what another team does in Vault."""
 

@@ -10,16 +10,19 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
-from rotator.core.planner import drift
+from rotator.core.planner import delivery, drift
 from rotator.core.planner import plan as planning
 from rotator.core.target import KeySettings
+from rotator.engine.actions import deliver
 from rotator.engine.observation import secret_fields
 from rotator.events import KeyCreate, Result
 from tests.simulation.campaign import FULL_COVERAGE_SEEDS, Totals, run, run_scenario
 from tests.simulation.logs import LOGGED_ONE_IN
+from tests.simulation.run import Simulation
 from tests.simulation.scenario import (
     ALL_CELLS,
     ALL_CONDITIONS,
@@ -31,6 +34,7 @@ from tests.simulation.scenario import (
 )
 from tests.support.engine.invariants import BrokenInvariantError
 from tests.support.engine.mutants import MUTANTS
+from tests.support.fakes.applications import RESTART
 from tests.support.paths import ROOT
 from tests.support.tiers import FULL, sample
 
@@ -39,6 +43,9 @@ pytestmark = pytest.mark.slow
 SEEDS = 1000 if FULL else 20
 
 PLAIN_SEED = 1
+
+WRITER_SEED = 4
+"""With this seed, the writer's key is deleted in the console, and not reported as leaked."""
 
 MAX_EMPTY_CELLS = 25
 """How many of the roughly 700 combinations of step and fault 1,000 runs may miss by chance."""
@@ -107,9 +114,14 @@ def test_two_seeds_give_two_histories() -> None:
     )
 
 
+def pinned_scenario(seed: int):
+    """Return the scenario of a seed that was chosen for its history without OpenRouter's delays."""
+    return replace(generate_scenario(seed), is_measured=False)
+
+
 def test_repeated_spending_after_the_lookup_for_a_new_limit_is_not_a_violation() -> None:
     spends = Injection("hand", "spend", "openrouter.create", 2)
-    scenario = generate_scenario(1)
+    scenario = pinned_scenario(1)
     key = KeySettings(limit=20.0)
     targets = tuple(replace(target, key=key) for target in scenario.targets)
     for times in (1, 2, 3):
@@ -143,10 +155,10 @@ longer.
 def errors_caused_by(mutant, seeds):
     """Yield each seed's error with the mutant, after showing that the seed passes without it."""
     for seed in seeds:
-        assert run_scenario(generate_scenario(seed))[1] is None, f"seed {seed} fails unmutated"
+        assert run_scenario(pinned_scenario(seed))[1] is None, f"seed {seed} fails unmutated"
         with pytest.MonkeyPatch.context() as patch:
             mutant.apply(patch)
-            _, error = run_scenario(generate_scenario(seed))
+            _, error = run_scenario(pinned_scenario(seed))
         yield error
 
 
@@ -161,7 +173,7 @@ def test_a_late_create_is_not_compared_with_a_key_that_was_pasted_after_the_secr
     None
 ):
     """The new key has no limit, but it is deleted without ever replacing the pasted key."""
-    sim, broken = run_scenario(generate_scenario(1798279251922))
+    sim, broken = run_scenario(pinned_scenario(1798279251922))
     assert broken is None
     (created,) = [
         event
@@ -175,7 +187,7 @@ def test_a_late_create_is_not_compared_with_a_key_that_was_pasted_after_the_secr
 
 def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is_replaced() -> None:
     """The operator deletes app1's served key, which is also the old key that app0 returns to."""
-    scenario = generate_scenario(1798603020932)
+    scenario = pinned_scenario(1798603020932)
     # The deletion is timed by the number of a call, and an earlier put-back's incident takes five.
     injections = tuple(
         replace(step, number=step.number + 5) if step.name == "delete_served" else step
@@ -190,7 +202,7 @@ def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is
 
 
 def test_a_leaked_key_that_is_enabled_after_its_rollback_has_ended_is_disabled_again() -> None:
-    scenario = generate_scenario(1798671005240)
+    scenario = pinned_scenario(1798671005240)
     injections = tuple(step for step in scenario.injections if step.name not in VAULT_ACTIONS)
     sim, broken = run_scenario(replace(scenario, injections=injections))
     assert broken is None
@@ -199,7 +211,7 @@ def test_a_leaked_key_that_is_enabled_after_its_rollback_has_ended_is_disabled_a
 
 
 def test_an_overtaken_push_is_repeated_after_a_slow_restart_hook_has_ended() -> None:
-    assert run_scenario(generate_scenario(1798684500629))[1] is None
+    assert run_scenario(pinned_scenario(1798684500629))[1] is None
 
 
 @pytest.mark.parametrize(
@@ -210,7 +222,7 @@ def test_a_logging_error_fails_a_seed_that_logs(message, extra, error, monkeypat
     def log(*_):
         logging.getLogger("rotator.engine").debug(message, "two", extra=extra)
 
-    scenario = replace(generate_scenario(LOGGED_ONE_IN), injections=())
+    scenario = replace(pinned_scenario(LOGGED_ONE_IN), injections=())
     assert run_scenario(scenario)[1] is None
     monkeypatch.setattr(planning, "assert_invariants", log)
     assert error in str(run_scenario(scenario)[1])
@@ -218,7 +230,7 @@ def test_a_logging_error_fails_a_seed_that_logs(message, extra, error, monkeypat
 
 def test_seeds_that_aim_at_the_lookup_of_the_management_key_reach_it() -> None:
     seeds = [seed for seed, (step, _) in enumerate(CELLS) if step == "openrouter.whoami_management"]
-    assert any(run_scenario(generate_scenario(seed))[0].hits[CELLS[seed]] for seed in seeds[:3])
+    assert any(run_scenario(pinned_scenario(seed))[0].hits[CELLS[seed]] for seed in seeds[:3])
 
 
 RULE_SEEDS = [seed for seed in range(1, 400) if has_rule(seed)]
@@ -239,7 +251,7 @@ def test_each_invariant_of_the_rule_can_fail(name: str) -> None:
 
 
 def test_without_faults_the_rule_limits_disables_and_enables_keys() -> None:
-    sim, broken = run_scenario(replace(generate_scenario(RULE_SEEDS[0]), injections=()))
+    sim, broken = run_scenario(replace(pinned_scenario(RULE_SEEDS[0]), injections=()))
     assert broken is None
     assert sim.unmanaged.checker.changes.keys() == {"limit", "disable", "enable"}
 
@@ -247,7 +259,7 @@ def test_without_faults_the_rule_limits_disables_and_enables_keys() -> None:
 def run_vault_change(name: str, step: str, number: int):
     """Run a scenario of one target whose only injection is a change in Vault."""
     injection = Injection("hand", name, step, number, 30)
-    return run_scenario(replace(generate_scenario(PLAIN_SEED), injections=(injection,)))
+    return run_scenario(replace(pinned_scenario(PLAIN_SEED), injections=(injection,)))
 
 
 def test_a_writer_that_undoes_each_rotation_must_end_in_a_contested_target(monkeypatch) -> None:
@@ -255,6 +267,57 @@ def test_a_writer_that_undoes_each_rotation_must_end_in_a_contested_target(monke
     assert (broken, sim.vault_changes.repeated_put_backs) == (None, 1)
     monkeypatch.setattr(drift, "Hold", lambda *_: None)
     assert "is not contested" in str(run_vault_change("undo_rotations", "", 1)[1])
+
+
+def run_dead_key_writer():
+    """Run a target with a restart hook, whose short grace period causes frequent reconciles."""
+    scenario = pinned_scenario(PLAIN_SEED)
+    (target,) = scenario.targets
+    policy = replace(target.policy, grace=timedelta(minutes=5))
+    return run_scenario(
+        replace(
+            scenario,
+            seed=WRITER_SEED,
+            targets=(replace(target, policy=policy),),
+            hooks={target.name: (RESTART,)},
+            injections=(Injection("hand", "sync_dead_key", "", 1, 30),),
+        )
+    )
+
+
+def test_a_writer_of_a_dead_key_must_cause_few_keys_and_one_delivery_for_each_repair() -> None:
+    assert run_dead_key_writer()[1] is None
+    run_hooks = deliver._Delivery._run_hooks
+
+    def run_hooks_twice(self) -> None:
+        progress = self._progress
+        run_hooks(self)
+        self._progress = progress
+        run_hooks(self)
+
+    for owner, name, mutant, violation in (
+        (planning, "_plan_contested_wait", lambda *_: None, "is contested, but gets a key"),
+        (delivery, "_needs_lookup", lambda *_: False, "a hook runs for the deleted key"),
+        (deliver._Delivery, "_run_hooks", run_hooks_twice, "is delivered twice"),
+    ):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(owner, name, mutant)
+            assert violation in str(run_dead_key_writer()[1])
+
+
+def test_half_of_the_seeds_have_the_measured_delays() -> None:
+    assert 80 < sum(generate_scenario(seed).is_measured for seed in range(200)) < 120
+    sim = Simulation(replace(generate_scenario(PLAIN_SEED), is_measured=True))
+    account = sim.account
+    (key,) = account.keys
+    sim.scheduler.run(480)
+    account.change(key, usage=2.0, last_used_at=account.now())
+    assert account.get(key).usage == 1.0
+    assert account.get(key).last_used_at == account.now() - timedelta(seconds=40)
+    account.change(key, disabled=True)
+    assert account.accepts_lookup(key)
+    sim.scheduler.run(240)
+    assert (account.get(key).usage, account.accepts_lookup(key)) == (2.0, False)
 
 
 def test_old_keys_must_finish_after_a_move(monkeypatch) -> None:

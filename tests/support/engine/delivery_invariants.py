@@ -99,12 +99,15 @@ class DeliveryChecker:
     Attributes:
         deployed: the paths that a deployment has written since rotator did.
         disturbed_at: when each process last crashed or suffered a fault.
+        on_hook: called before a `published` hook, with the process, the target's name, the hook's
+            ID, and the target's ledger as the process knows it.
     """
 
     def __init__(self, checker: InvariantChecker, applications: FakeApplications) -> None:
         self.applications = applications
         self.deployed: set[str] = set()
         self.disturbed_at: dict[str, datetime] = {}
+        self.on_hook: Callable[[str, str, str, Ledger], None] = lambda *_: None
         self._checker = checker
         self._now = checker.account.now
         self._targets = {target.name: target for target in checker.targets}
@@ -172,8 +175,11 @@ class DeliveryChecker:
             self._known[holder][target] = document
             self._after_hook.pop((holder, target), None)
 
-    def record_hook_start(self, holder: str, key_hash: str) -> None:
+    def record_hook_start(self, holder: str, name: str, hook: str, key_hash: str) -> None:
         """Record that a process starts a hook that delivers a key."""
+        ledger = self._decode(self._known[holder].get(name))
+        if ledger is not None and ledger.served is not None and ledger.served.hash == key_hash:
+            self.on_hook(holder, name, hook, ledger)
         self._running_hooks.add((holder, key_hash))
 
     def record_hook_end(self, holder: str, name: str, key_hash: str) -> None:
@@ -379,7 +385,7 @@ class _WatchedHooks(FakeHooks):
         key_hash = facts.get("key", "") if key is None else key.sha256()
         if hook.on is HookEvent.PUBLISHED:
             self._checker.check_not_leaked(self._holder, name, key_hash, has_key=hook.is_push)
-            self._checker.record_hook_start(self._holder, key_hash)
+            self._checker.record_hook_start(self._holder, name, hook.id, key_hash)
         try:
             super().run(hook, facts, key)
         finally:
