@@ -162,12 +162,14 @@ class Testbed:
         targets: int,
         seed: int,
         release: Path | None = None,
+        measured: bool = False,
     ) -> None:
         self.folder = folder
         self.targets = tuple(f"target-{number:02}" for number in range(targets))
         self._release = release
         self.targets += CUSTOMERS if release is not None else ()
         self._seed = seed
+        self._measured = measured
         self._stack = ExitStack()
         self.store = folder / STORE_FOLDER if vault is None else None
         if vault is not None:
@@ -191,7 +193,7 @@ class Testbed:
     def _build(self) -> None:
         stack = self._stack
         self.sandbox = stack.enter_context(
-            SandboxProcess(organization=True)
+            SandboxProcess(organization=True, measured=self._measured)
         )  # for earlier releases
         self.credentials = {self.sandbox.management_key}
         openrouter = stack.enter_context(Proxy(self.sandbox.url, record=False))

@@ -45,6 +45,11 @@ class ChaosOptions:
     targets: int = 14
 
     @property
+    def measured(self) -> bool:
+        """Whether OpenRouter has the measured profile, as it does in the mode `single`."""
+        return not (self.raft or self.embedded or self.release)
+
+    @property
     def minimum_counts(self) -> dict[str, float]:
         """How often each event must happen, so that the run does not pass by doing too little.
 
@@ -115,6 +120,7 @@ def run_chaos(
         targets=options.targets,
         seed=options.seed,
         release=options.release,
+        measured=options.measured,
     ) as testbed:
         store = "the embedded store" if options.embedded else f"Vault with {nodes} node(s)"
         log(f"{store}, {options.targets} targets; evidence in {folder}")

@@ -97,9 +97,13 @@ class JsonClient:
 class SandboxProcess:
     """The simulated OpenRouter (``python -m sandbox --no-vault``) in a separate process."""
 
-    def __init__(self, *, port: int = 0, organization: bool = False) -> None:
+    def __init__(
+        self, *, port: int = 0, organization: bool = False, measured: bool = False
+    ) -> None:
         self._port = port
         self._module = "tests.support.servers.organization" if organization else "sandbox"
+        if measured:
+            self._module = "tests.support.servers.measured"
         self.start()
 
     def start(self) -> None:
