@@ -27,6 +27,10 @@ TESTS = {
         "unit/engine/observation/test_unobserved_targets.py::test_a_command_checks_what_other_targets_serve_just_before_a_removal",
     ],
     "Every target recovers automatically": [FAULT_TABLE, KILLS],
+    "The daemon replaces a deleted key within three minutes": [
+        "applications/test_revocation_drill.py::test_the_application_works_again",
+        "applications/test_revocation_drill.py::test_the_daemon_replaces_a_deleted_key_within_three_minutes_among_2000_keys",
+    ],
     "No key is orphaned": [FAULT_TABLE, KILLS, CHAOS, EMBEDDED_CHAOS],
     "Two processes never both replace the same served key": [
         "unit/engine/resilience/test_two_processes.py::test_a_process_that_was_paused_at_any_call_violates_no_invariant",
@@ -39,6 +43,7 @@ TESTS = {
     "rotator stops making changes if it cannot trust what it sees": [
         "unit/engine/observation/test_resync.py::test_a_listing_rejected_as_unauthorized_blocks_all_writes",
         "unit/engine/observation/test_manual_changes.py::test_a_management_key_of_another_account_stops_everything",
+        "applications/test_revocation_drill.py::test_a_management_key_of_another_account_creates_no_key_and_is_reported",
         "integration/adapters/openrouter/test_listing.py::test_a_listing_fails_if_the_server_ignores_the_offset",
         FAULT_TABLE,
     ],
