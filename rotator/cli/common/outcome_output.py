@@ -72,14 +72,14 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
             warn_about_files([outcome])
         if with_details and outcome.detail:
             print_detail(outcome)
-        if outcome.keys and delivery is not None and delivery.has_failed:
+        if outcome.is_cut_off and delivery is not None and delivery.has_failed:
             warn(f"{outcome.name} may still use a revoked key, so its requests may be rejected.")
     _print_restart_advice(outcomes)
 
 
 def warn_about_outages(outcomes: Iterable[Outcome]) -> None:
     """With --json, print which applications need a restart because their keys were revoked."""
-    _print_restart_advice(outcome for outcome in outcomes if outcome.keys)
+    _print_restart_advice(outcome for outcome in outcomes if outcome.is_cut_off)
 
 
 def _print_restart_advice(outcomes: Iterable[Outcome]) -> None:
@@ -88,7 +88,7 @@ def _print_restart_advice(outcomes: Iterable[Outcome]) -> None:
         return
     names = [outcome.name for outcome in waiting]
     in_file = [outcome.delivery.is_in_file for outcome in waiting if outcome.delivery]
-    is_cut_off = any(outcome.keys for outcome in waiting)
+    is_cut_off = any(outcome.is_cut_off for outcome in waiting)
     verb, application = ("has", "it") if len(names) == 1 else ("have", "each application")
     impact = " Its requests fail until then." if is_cut_off else ""
     if is_cut_off and not all(in_file):

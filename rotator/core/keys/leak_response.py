@@ -162,6 +162,8 @@ StopStrategy = (
 CONSOLE_KEYS_URL = "https://openrouter.ai/settings/keys"
 _OTHER_RULE = "another installation of rotator may have disabled it only until its limit resets"
 DISABLED_ONLY_WARNING = f"the key is only disabled. To keep it from being enabled again, delete it at {CONSOLE_KEYS_URL}"
+REVOKE_MISSING_ADVICE = f"revoke it now at {CONSOLE_KEYS_URL}, or use rotator with a management key that has access to it"
+MISSING_LEAK_ADVICE = f"If the key was deleted within the last two minutes, run the command again. Otherwise, {REVOKE_MISSING_ADVICE}."
 MANUAL_DELETE_ADVICE = f"Run the command again, or delete the key yourself at {CONSOLE_KEYS_URL}."
 
 
@@ -188,9 +190,7 @@ def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
         )
     if leak.is_missing:
         target_advice = f" {target} uses it: see `rotator status {target}`." if target else ""
-        return ManualStrategy(
-            f"If it was deleted, run the command again in a minute. Otherwise revoke it at {CONSOLE_KEYS_URL}, or run `rotator leaked` with a management key that has access to it.{target_advice}"
-        )
+        return ManualStrategy(f"{MISSING_LEAK_ADVICE}{target_advice}")
     # Replace a served key even if it is already invalid, because applications need a new one.
     if role is KeyRole.SERVED:
         return ReplaceStrategy(target)

@@ -49,6 +49,7 @@ class DeliveryReport:
             the key was not delivered. The outcome's detail or a warning has the cause.
         warnings: sentences about hooks, and about known files that have an old key or that git
             could commit.
+        follows_leak: whether an emergency has replaced the key, whoever has revoked the leaked one.
     """
 
     files: tuple[str, ...] = ()
@@ -59,6 +60,7 @@ class DeliveryReport:
     is_in_file: bool = False
     has_failed: bool = False
     warnings: tuple[str, ...] = ()
+    follows_leak: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +102,11 @@ class Outcome:
         """Whether the new key of this or an affected target has not reached its application."""
         has_failed = self.delivery is not None and self.delivery.has_failed
         return has_failed or any(other.has_failed_delivery for other in self.elsewhere)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the requests of an application fail if it still has an old key."""
+        return bool(self.keys) or (self.delivery is not None and self.delivery.follows_leak)
 
     @property
     def is_success(self) -> bool:

@@ -21,6 +21,7 @@ from math import inf
 
 from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.leak_response import (
+    MISSING_LEAK_ADVICE,
     format_forced_stop_advice,
     format_peer_scan_warning,
     format_unmanaged_refs_advice,
@@ -173,24 +174,38 @@ class _EmergencyRotation:
             The outcome, or None to reconcile again.
         """
         operation = self._operation
-        context = self._operation.context
         if (ledger := ledger_if_rotated(report)) is None:
             if report.ledger is not None and report.ledger.is_suspended_or_ended():
                 return self._check_deactivated(report, report.ledger)
+            # The command may have to wait for a missing key, which must not keep old keys working.
+            is_missing = report.plan is not None and report.plan.reason is Reason.WRONG_ACCOUNT
+            if (
+                is_missing
+                and report.ledger
+                and report.request
+                and self._flag(_keys_to_disable(report.ledger, report.request))
+            ):
+                return self._reconcile_again(report.request)
             return check_blocked(operation, report, fail_fast=self._fail_fast)
         request = report.request
         assert request is not None  # otherwise the ledger would not count as rotated
         is_stale = may_serve_leaked_key(report)
         leaked = _keys_to_disable(ledger, request)
         self._rotated_ledger = None if is_stale else ledger
-        if unflagged := [key.hash for key in leaked if not (key.compromised or key.never_served)]:
+        if self._flag(leaked):
             # These keys were already retiring, or another process's ordinary rotation was first.
-            for key_hash in unflagged:
-                edit_ledger(context, operation.target, edits.MarkKeyCompromised(key_hash))
             return self._reconcile_again(request)
         if is_stale:
             return check_stale_ledger(operation, report, fail_fast=self._fail_fast)
         return self._check_disabled(report, ledger, request, leaked)
+
+    def _flag(self, leaked: Iterable[RetiringKey]) -> bool:
+        """Mark old keys as compromised, and return whether any was not marked yet."""
+        operation = self._operation
+        unflagged = [key.hash for key in leaked if not (key.compromised or key.never_served)]
+        for key_hash in unflagged:
+            edit_ledger(operation.context, operation.target, edits.MarkKeyCompromised(key_hash))
+        return bool(unflagged)
 
     def _reconcile_again(self, request: OperatorRequest) -> Outcome | None:
         """Reconcile immediately, because more keys were flagged, and check the result."""
@@ -441,6 +456,8 @@ def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
         ]
         advice = format_forced_stop_advice(tuple(dict.fromkeys(shared)))
         return replace(outcome, detail=f"{cause}. {advice}") if shared else outcome
+    if outcome.reason is Reason.WRONG_ACCOUNT:  # `rotator leaked` could not revoke the key either.
+        return replace(outcome, detail=f"{outcome.reason.meaning} {MISSING_LEAK_ADVICE}")
     keys: tuple[str, ...] = ()
     explanation = "because it has no replacement"
     with suppress(ServiceError):  # without hashes, the advice asks the operator for the key itself

@@ -58,7 +58,9 @@ class EmergencyDeliveries:
             if reported.get(outcome.name) is outcome and outcome.name in self._latest:
                 result = self._latest[outcome.name].result()
                 details = dict.fromkeys(filter(None, (outcome.detail, result.detail)))
-                outcome = replace(outcome, delivery=result.delivery, detail=" ".join(details))
+                follows_leak = outcome.is_success and outcome.old is not None
+                delivery = result.delivery and replace(result.delivery, follows_leak=follows_leak)
+                outcome = replace(outcome, delivery=delivery, detail=" ".join(details))
             return replace(outcome, elsewhere=tuple(map(add_delivery, outcome.elsewhere)))
 
         return tuple(map(add_delivery, outcomes))

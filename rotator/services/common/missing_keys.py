@@ -15,10 +15,10 @@ from rotator.services.common.connection import Caller
 _RETEST_SECONDS = 2.0
 
 
-def is_served_and_accepted(context: Context, name: str, key_hash: str) -> bool:
+def is_served_and_accepted(context: Context, name: str, key_hash: str) -> bool | None:
     """Return whether a target's field has this key, and ``GET /key`` accepts it.
 
-    A failed request gives False, so the result never proves that a key is rejected.
+    The result is None if a request has failed.
     """
     target = context.fleet.index.find_target(name)
     if target is None:
@@ -30,7 +30,7 @@ def is_served_and_accepted(context: Context, name: str, key_hash: str) -> bool:
             return False
         return context.issuer.whoami(key) is not None
     except ServiceError:
-        return False
+        return None
 
 
 def await_rejection(
@@ -49,7 +49,7 @@ def await_rejection(
         return
     deadline = clock.monotonic() + seconds
     caller.warn(
-        f"{format_names(keys)}: waiting up to {math.ceil(seconds)} s to find out whether the key was "
+        f"{format_names(sorted(keys))}: waiting up to {math.ceil(seconds)} s to find out whether the key was "
         "recently deleted, or belongs to another account or workspace"
     )
     with context.show_wait("waiting for OpenRouter to confirm the deletion"):
@@ -57,6 +57,6 @@ def await_rejection(
             while (
                 clock.monotonic() < deadline
                 and not caller.should_stop()
-                and is_served_and_accepted(context, name, key_hash)
+                and is_served_and_accepted(context, name, key_hash) is not False
             ):
                 clock.sleep(max(0.0, min(_RETEST_SECONDS, deadline - clock.monotonic())))

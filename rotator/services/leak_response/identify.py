@@ -158,7 +158,7 @@ class KeyIdentifier:
 
         is_accepted = key_info is not None
         if candidate.secret is None and listed is None and owner.role is KeyRole.SERVED:
-            is_accepted = is_served_and_accepted(context, owner.target or "", candidate.hash)
+            is_accepted = bool(is_served_and_accepted(context, owner.target or "", candidate.hash))
         problem = diagnose_key(listed, context.clock.now(), is_accepted=is_accepted)
         # Either sign that the key works is enough, because a 401 can also be an outage.
         works = is_accepted or problem is None

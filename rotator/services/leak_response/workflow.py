@@ -11,6 +11,7 @@ from rotator.config import Config
 from rotator.core.keys.leak_response import (
     CONSOLE_KEYS_URL,
     MANUAL_DELETE_ADVICE,
+    REVOKE_MISSING_ADVICE,
     NoActionStrategy,
     ReplaceStrategy,
     choose_stop_strategy,
@@ -111,7 +112,9 @@ def respond_to_leak(
         # Before any wait, because the applications are failing.
         results = _stop_and_deliver(scope, workflow.run(), callbacks)
         if workflow.missing_keys:
-            results += _stop_and_deliver(scope, workflow.retry_missing_keys(), callbacks)
+            retried = _stop_and_deliver(scope, workflow.retry_missing_keys(), callbacks)
+            for position, result in zip(workflow.missing_keys, retried, strict=True):
+                results.insert(position, result)
         with callbacks.defer_interrupts():
             results, notes = report_known_files(scope, results)
         callbacks.on_files_searched(notes)
@@ -145,8 +148,8 @@ class _LeakWorkflow:
     """Identifies and stops the candidates of one input, one after another.
 
     Attributes:
-        missing_keys: the served keys that may just have been deleted, and have no result yet. The
-            operator has confirmed their replacement.
+        missing_keys: by the position of their results, the served keys that may just have been
+            deleted. The operator has confirmed their replacement.
     """
 
     def __init__(
@@ -156,7 +159,8 @@ class _LeakWorkflow:
         confirm: Callable[[LeakConfirmation], bool],
         callbacks: LeakCallbacks,
     ) -> None:
-        self.missing_keys: list[IdentifiedKey] = []
+        self.missing_keys: dict[int, IdentifiedKey] = {}
+        self._result_count = 0
         self._has_waited = False
         self._scope = scope
         self._candidates = candidates
@@ -179,16 +183,18 @@ class _LeakWorkflow:
         for group, incidental in ((candidates.reported, False), (candidates.incidental, True)):
             for candidate in group:
                 if (result := self._try_handle(candidate, incidental=incidental)) is not None:
+                    self._result_count += 1
                     yield result
 
     def retry_missing_keys(self) -> Iterator[CandidateResult]:
         """Wait until the keys that `run` has postponed are rejected, and yield their results."""
-        hashes = {key.leak.owner.target or "": key.candidate.hash for key in self.missing_keys}
+        keys = self.missing_keys.values()
+        hashes = {key.leak.owner.target or "": key.candidate.hash for key in keys}
         if self._abort_cause is None:
             with self._callbacks.defer_interrupts():
                 await_rejection(self._scope.context, self._scope.caller, hashes)
         self._has_waited = True
-        for key in self.missing_keys:
+        for key in keys:
             self._handled_hashes.remove(key.candidate.hash)
             if (result := self._try_handle(key.candidate, incidental=False)) is not None:
                 yield result
@@ -278,7 +284,8 @@ class _LeakWorkflow:
             if isinstance(candidate, ShortId) and not self._confirm_short_id(key):
                 stop = _describe_unconfirmed_short_id(key)
             elif self._should_wait_for(key):
-                self.missing_keys.append(key)
+                self._scope.caller.warn(f"if nobody has deleted {label}, {REVOKE_MISSING_ADVICE}")
+                self.missing_keys[self._result_count + len(self.missing_keys)] = key
                 self._handled_hashes.add(key.candidate.hash)
                 return None
             else:

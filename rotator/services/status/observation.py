@@ -370,7 +370,7 @@ def _resolve_for_check(context: Context, observation: Observation) -> None:
     snapshot = observation.snapshot
     if snapshot.served and snapshot.find_served_key_problem(snapshot.vault_now) is Reason.GONE:
         is_accepted = is_served_and_accepted(context, snapshot.target.name, snapshot.served.hash)
-        observation.snapshot = replace(snapshot, served_key_accepted=is_accepted or None)
+        observation.snapshot = replace(snapshot, served_key_accepted=is_accepted)
 
 
 def _resolve_with_values(context: Context, observation: Observation) -> None:

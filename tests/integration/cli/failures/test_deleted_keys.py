@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from datetime import timedelta
 from unittest.mock import patch
@@ -9,6 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from rotator.adapters.clock import SystemClock
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.scenarios.delays import measured_profile
 
 BOTH_CAUSES = re.compile("recently deleted, or (it |they )?belongs? to another account")
@@ -112,6 +114,39 @@ def test_keys_that_stay_accepted_share_one_wait_and_get_no_replacement(
     assert len(stand.issued()) == 2
     assert BOTH_CAUSES.search(result.output)
     assert "key works" not in result.output
+    assert "deletes the key" not in result.output
+
+
+@pytest.mark.parametrize("command", ["compromised", "leaked"])
+def test_an_emergency_warns_of_the_outage_although_it_had_nothing_to_revoke(
+    stand, account, command
+):
+    serve(stand, "a", deleted="a")
+    assert "Its requests fail until then" in COMMANDS[command](stand, "a").stderr
+
+
+def test_the_targets_own_old_keys_are_revoked_before_the_wait(stand, account, monkeypatch):
+    serve(stand, "a", deleted="")
+    old = stand.served("a")
+    assert stand.call("rotate", "a").exit_code == 0
+    account.set_deleted(stand.served("a"))
+    seen = []
+    before_the_wait(monkeypatch, lambda: seen.append(account.works(old)))
+    assert stand.call("rotate", "a", "--compromised").exit_code == 0
+    assert seen == [False]
+
+
+def test_a_failed_test_does_not_end_the_wait(stand, account, monkeypatch):
+    serve(stand, "a", deleted="a")
+    fault = Fault(kind=FaultKind.ERROR, api="openrouter", path="*/key", count=6)
+    before_the_wait(monkeypatch, lambda: stand.sandbox.faults.add(fault))
+    assert stand.call("rotate", "a").exit_code == 0
+
+
+def test_a_postponed_key_keeps_its_place_in_the_results(stand, account):
+    serve(stand, "abcd", deleted="ac")
+    result = leaked(stand, "--yes", "--json", stdin="\n".join(map(stand.value, "abcd")))
+    assert [key["target"] for key in json.loads(result.stdout)["keys"]] == [*"abcd"]
 
 
 def test_the_wait_stays_within_the_timeout(stand, account, sleeps):
