@@ -34,6 +34,7 @@ class LeakAssessment:
         may_be_enabled_elsewhere: whether the key is disabled, possibly only until its limit resets,
             by a rule for unmanaged keys that uses another store.
         is_missing: whether the key passed its test, although the management key cannot see it.
+        is_disabled: whether the key is listed as disabled, which may not be in effect yet.
     """
 
     works: bool
@@ -50,6 +51,7 @@ class LeakAssessment:
     files: tuple[str, ...] = ()
     may_be_enabled_elsewhere: bool = False
     is_missing: bool = False
+    is_disabled: bool = False
 
     @property
     def targets_at_risk(self) -> tuple[str, ...]:
@@ -275,6 +277,8 @@ def format_unmanaged_refs_advice(fields: Mapping[SecretRef, str]) -> str:
 def describe_leak(leak: LeakAssessment) -> str:
     """Return sentences that say whether a leaked key still works, who owns it, and where it is."""
     validity = "The key works." if leak.works else "OpenRouter already rejects the key."
+    if leak.works and leak.is_disabled:
+        validity = "The key is disabled, but OpenRouter may still accept it."
     location = f" It is in {format_names(leak.files)}." if leak.files else ""
     if leak.is_missing:
         return f"{Reason.WRONG_ACCOUNT.meaning}{location}"

@@ -49,7 +49,7 @@ class DeliveryReport:
             the key was not delivered. The outcome's detail or a warning has the cause.
         warnings: sentences about hooks, and about known files that have an old key or that git
             could commit.
-        follows_leak: whether an emergency has replaced the key, whoever has revoked the leaked one.
+        is_cut_off: whether the replaced key no longer works, even if rotator has not revoked it.
     """
 
     files: tuple[str, ...] = ()
@@ -60,7 +60,7 @@ class DeliveryReport:
     is_in_file: bool = False
     has_failed: bool = False
     warnings: tuple[str, ...] = ()
-    follows_leak: bool = False
+    is_cut_off: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ class Outcome:
     @property
     def is_cut_off(self) -> bool:
         """Whether the requests of an application fail if it still has an old key."""
-        return bool(self.keys) or (self.delivery is not None and self.delivery.follows_leak)
+        return bool(self.keys) or (self.delivery is not None and self.delivery.is_cut_off)
 
     @property
     def is_success(self) -> bool:

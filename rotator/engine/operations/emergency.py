@@ -237,8 +237,10 @@ class _EmergencyRotation:
         old = baseline if request.single_key else find_replaced_key(ledger, baseline)
         all_disabled = all(key.disabled_at is not None for key in leaked)
         read_context = self._follow_up_context if all_disabled else context
-        unread = observe_stale_peers(read_context, operation.name, hashes, EMERGENCY_WAIT_SECONDS)
-        if shared := context.fleet.index.find_shared_keys(operation.name, hashes):
+        # Other targets also need a new key if the leaked one was deleted in the console.
+        revoked = (*hashes, *(key.hash for key in ledger.deleted if key.hash == old))
+        unread = observe_stale_peers(read_context, operation.name, revoked, EMERGENCY_WAIT_SECONDS)
+        if shared := context.fleet.index.find_shared_keys(operation.name, revoked):
             blocked = self._replace_in_other_targets(*next(iter(shared.items())))
             served = ledger.served
             if blocked is None or served is None:

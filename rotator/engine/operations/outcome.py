@@ -82,6 +82,7 @@ def confirm_published(
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
     previous = ledger.find_retiring_key(old_hash or "")
     has_grace = previous is not None and previous.removal is RemovalMode.AFTER_GRACE
+    has_grace &= not (delivery and delivery.is_cut_off)
     until = previous.since + target.policy.grace if previous and has_grace else None
     return Outcome(
         target.name,
@@ -121,7 +122,10 @@ def report_delivery(
     delivery = build_delivery_report(snapshot, report.hook_results)
     exposures = filter(None, map(operation.context.files.describe_exposure, delivery.files))
     delivery = replace(
-        delivery, warnings=(*delivery.warnings, *exposures), is_in_file=is_key_in_file(operation)
+        delivery,
+        warnings=(*delivery.warnings, *exposures),
+        is_in_file=is_key_in_file(operation),
+        is_cut_off=report.replaced_invalid_key,
     )
     return delivery, describe_delivery_failure(snapshot)
 

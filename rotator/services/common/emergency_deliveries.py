@@ -58,8 +58,8 @@ class EmergencyDeliveries:
             if reported.get(outcome.name) is outcome and outcome.name in self._latest:
                 result = self._latest[outcome.name].result()
                 details = dict.fromkeys(filter(None, (outcome.detail, result.detail)))
-                follows_leak = outcome.is_success and outcome.old is not None
-                delivery = result.delivery and replace(result.delivery, follows_leak=follows_leak)
+                is_cut_off = outcome.is_success and outcome.old is not None
+                delivery = result.delivery and replace(result.delivery, is_cut_off=is_cut_off)
                 outcome = replace(outcome, delivery=delivery, detail=" ".join(details))
             return replace(outcome, elsewhere=tuple(map(add_delivery, outcome.elsewhere)))
 

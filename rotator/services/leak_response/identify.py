@@ -174,6 +174,7 @@ class KeyIdentifier:
             needs_adoption=scope.needs_adoption,
             files=tuple(file.path for file in self._files if candidate.hash in file.digests),
             is_missing=problem is Reason.WRONG_ACCOUNT,
+            is_disabled=problem is Reason.DISABLED,
         )
         if scope.targets and leak.is_listed and candidate.hash not in owners.known:
             leak = _with_unconfigured_target(context, leak, candidate.hash)
@@ -213,7 +214,8 @@ def _require_single_match(keys: Sequence[IssuedKey], subject: str) -> KeyCandida
         return KeyCandidate(keys[0].hash)
     if not keys:
         raise UnidentifiedKeyError(
-            f"no key that your management key can see matches this {subject}: it was deleted, or belongs to another workspace or account"
+            f"no key that your management key can see matches this {subject}: it was deleted, or belongs to another workspace or account. "
+            "If a target still serves the key, run `rotator rotate NAME`"
         )
     choices = ", or ".join(f"{key.hash} ({key.name})" for key in keys)
     raise UnidentifiedKeyError(

@@ -117,10 +117,8 @@ def test_keys_that_stay_accepted_share_one_wait_and_get_no_replacement(
     assert "deletes the key" not in result.output
 
 
-@pytest.mark.parametrize("command", ["compromised", "leaked"])
-def test_an_emergency_warns_of_the_outage_although_it_had_nothing_to_revoke(
-    stand, account, command
-):
+@pytest.mark.parametrize("command", ["rotate", "compromised", "leaked"])
+def test_a_command_warns_of_the_outage_although_it_had_nothing_to_revoke(stand, account, command):
     serve(stand, "a", deleted="a")
     assert "Its requests fail until then" in COMMANDS[command](stand, "a").stderr
 
@@ -203,3 +201,21 @@ def test_after_a_mass_deletion_one_advised_command_repairs_every_target(stand, a
     assert not list_working(stand, "abcde")
     assert stand.call(*advised.split()).exit_code == 0
     assert list_working(stand, "abcde") == "abcde"
+
+
+def test_a_shared_key_that_was_deleted_is_replaced_in_each_target(stand, account):
+    stand.write("ab")
+    shared = stand.make_key()
+    for name in "ab":
+        stand.put(shared, name)
+    stand.call("run", "--once")
+    account.set_deleted(stand.served("a"))
+    assert stand.call("rotate", "a", "--compromised").exit_code == 0
+    assert list_working(stand, "ab") == "ab"
+
+
+def test_leaked_does_not_say_that_a_key_works_which_was_just_disabled(stand, account):
+    serve(stand, "a", deleted="")
+    account.set_disabled(stand.served("a"), disabled=True)
+    assert "The key is disabled, but" in COMMANDS["leaked"](stand, "a").stdout
+    assert list_working(stand, "a") == "a"
