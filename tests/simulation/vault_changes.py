@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from rotator.core.ledger.model import Ledger
 from rotator.core.target import Target
+from rotator.engine.storage.delivery_records import delivery_document_name
 from rotator.errors import MissingMountError
 from tests.simulation.operator_actions import delete_key
 from tests.simulation.ports import STALE_BY
@@ -212,7 +213,7 @@ class VaultChanges:
         """Check that a put-back causes one delivery: none of a deleted key, and one of its repair.
 
         Each process may deliver, because a delivery holds no claim. A process repeats a hook only
-        after a fault, a failure or a request.
+        after a fault, a failure, a request or an overtaken delivery.
         """
         sim = self._sim
         served = ledger.served
@@ -227,6 +228,10 @@ class VaultChanges:
             raise BrokenInvariantError(f"a hook runs for the deleted key {served.hash[:8]}")
         runs = self._hook_runs.setdefault(name, {})
         run = holder, hook, served.published_at
+        record = sim.vault.current(FakeLedgers.prefix + delivery_document_name(name))
+        if "overwritten " in str(record):
+            runs.clear()  # an overtaken delivery makes this one start again, after its last hook
+            return
         disturbed_at = sim.delivery.disturbed_at.get(holder)
         if run in runs and (disturbed_at is None or disturbed_at < runs[run]):
             raise BrokenInvariantError(f"{served.hash[:8]} is delivered twice by {holder}")
