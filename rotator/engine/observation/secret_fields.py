@@ -9,6 +9,7 @@ from rotator.core.ledger.model import RetiringKey, TrackedKey
 from rotator.core.model.snapshot import ObservedSecret, ObservedValue, UnmanagedRef
 from rotator.core.target import DeadlineAction, RotationPolicy, SecretRef, Target
 from rotator.engine.context import Context
+from rotator.engine.observation.moved_mounts import advise_on_missing_mount
 from rotator.errors import MissingMountError, RejectedError, ServiceError
 from rotator.ports import SecretVersion
 from rotator.secret import Secret, SecretFields
@@ -66,23 +67,14 @@ def find_unmanaged_refs(
         except MissingMountError as error:
             configured = (other.secret for other in index.all_targets())
             known = (*candidates, *tracked_by_peers, *configured, target.secret)
-            if name is None and not any(_is_moved_copy(secret, other) for other in known):
-                advice = "if its mount was moved, add a target for its new path"
+            if name is None and (
+                advice := advise_on_missing_mount(context, secret, key.hash, known)
+            ):
                 refs.append(UnmanagedRef(secret, f"{error.detail}; {advice}"))
         except ServiceError as error:
             if name is None:
                 refs.append(UnmanagedRef(secret, error.detail))
     return tuple(refs)
-
-
-def _is_moved_copy(former: SecretRef, other: SecretRef) -> bool:
-    """Return whether two fields differ only in their mounts, as they do after a move.
-
-    A field in a missing mount may still serve a key at the new path. It may therefore be ignored
-    only if that path is known, and is checked in its place.
-    """
-    rest, other_rest = (secret.path.partition("/")[2] for secret in (former, other))
-    return former != other and (rest, former.field) == (other_rest, other.field)
 
 
 def read_key_location(context: Context, target: Target, secret: SecretRef) -> SecretVersion:

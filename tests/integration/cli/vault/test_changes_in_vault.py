@@ -156,7 +156,7 @@ def test_after_a_move_the_key_keeps_its_dates_and_its_predecessor_finishes(compa
     company.move_mount()
     company.configure(keep=company.first_policy)
     assert company.status()["state"] == "ok", "even before any run"
-    company.run("run --once")
+    assert "will stop working" not in company.run("run --once")
     assert company.ledger()["served"] == served
     assert company.incidents() == []
 
@@ -214,6 +214,38 @@ def test_a_key_that_a_removed_target_s_secret_has_at_the_new_mount_stays_enabled
     for command in ("run --once", "rotate b"):
         company.stand.call(*command.split())
     company.run("retire billing-api")
+    assert not company.works(shared)
+
+
+def test_a_similar_path_is_the_new_location_only_if_it_has_the_ledgers_version(company):
+    shared = company.fields()[FIELD]
+    former, moved = (f"{name}-{company.name}" for name in ("prod", "production"))
+    company.vault(f"vault secrets enable -path={former} kv-v2")
+    put = f"vault kv put {former}/billing-api {FIELD}={shared}"
+    eventually(lambda: company.vault(put, check=False), "the new engine accepts writes")
+
+    def add_target(name, mount, keep=""):
+        rules = company.configure(QUICK, keep=keep)
+        with company.stand.path.open("a") as config:
+            config.write(f'[[target]]\nname = "{name}"\nsecret = "{mount}/billing-api"\n')
+        rules += company.run("vault-policy")
+        company.admin.sys.create_or_update_policy(company.name, rules)
+        return rules
+
+    rules = add_target("prod", former)
+    for command, code in (("run --once", 3), ("run --once", 3), ("remove prod --yes", 0)):
+        company.run(command, code)
+    company.run("rotate billing-api")
+    company.vault(f"vault secrets move {former} {moved}")
+    company.run("retire billing-api", code=1)
+    for command in ("run --once", "status"):
+        assert "add a target for its new path" in company.run(command, code=3)
+    assert company.works(shared)
+
+    add_target("production", moved, keep=rules)
+    company.run("rotate production")
+    for name in ("production", "billing-api"):
+        company.stand.call("retire", name, "--timeout", "5s")
     assert not company.works(shared)
 
 
