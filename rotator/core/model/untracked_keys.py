@@ -69,13 +69,18 @@ def check_untracked_keys(snapshot: Snapshot) -> tuple[Finding, ...]:
         # The listing is newer than the ledger, so a recent key may come from a daemon's rotation.
         cutoff = snapshot.now - MAX_CLOCK_SKEW
         keys = (listing.keys[key_hash] for key_hash in find_untracked_keys(snapshot))
-        hashes = tuple(key.hash for key in keys if key.created_at and key.created_at < cutoff)
+        hashes = tuple(
+            key.hash
+            for key in keys
+            if key.hash in ledger.unexplained or (key.created_at and key.created_at < cutoff)
+        )
     instance = snapshot.identity.instance
     table = snapshot.settings.store_kind.table
     detail = (
         "If the store was moved, stop rotator on the old server. Then, or if it was restored from a "
         "backup, run `rotator adopt --all`. If it was copied, for example "
-        "for staging, change the copy's configuration: give it its own `instance`, and add "
-        f'`copy_of = "{instance}"` to its {table} table.'
+        "for staging, stop the copy, give it its own `instance`, and add "
+        f'`copy_of = "{instance}"` to its {table} table. If you cannot stop the copy, rotate the '
+        "target in the original, because the copy may disable a key that both have served."
     )
     return tuple(Finding(Reason.UNEXPLAINED_KEY, detail, key_hash) for key_hash in hashes)

@@ -185,7 +185,7 @@ class TargetStatus:
 
     @property
     def is_key_missing(self) -> bool:
-        """Whether the served key passed its test, although the management key cannot see it."""
+        """Whether the management key cannot see the served key, which may exist nevertheless."""
         keys = (finding.key for finding in self.findings if finding.reason is Reason.WRONG_ACCOUNT)
         return self.served is not None and self.served.hash in keys
 
@@ -398,8 +398,10 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
     cause = snapshot.find_served_key_problem(now)
     if cause is None and served.expires_at is not None and served.expires_at <= now:
         cause = Reason.EXPIRED
-    if cause is Reason.WRONG_ACCOUNT:
-        yield Finding(cause, MISSING_KEY_ADVICE, served.hash)
+    # Without a test, a key in a workspace that cannot be listed is not known to be deleted.
+    is_hidden = served.workspace in snapshot.unknown_workspaces and not snapshot.may_read_values
+    if cause is Reason.WRONG_ACCOUNT or (cause is Reason.GONE and is_hidden):
+        yield Finding(Reason.WRONG_ACCOUNT, MISSING_KEY_ADVICE, served.hash)
     elif cause is not None:
         detail = f"To replace the served key now, run `rotator rotate {target.name}`."
         if (put_back := snapshot.ledger.put_back) is not None and put_back.hash == served.hash:

@@ -11,6 +11,7 @@ from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.retirement import find_retirement_blocker
 from rotator.core.reasons import SCHEDULED_REASONS, Reason
+from rotator.core.rules.deadline import CLOSED_WINDOW_CAUSE
 from rotator.core.rules.desired_state import compute_desired_state
 from rotator.core.rules.drain import (
     RetirementProgress,
@@ -118,8 +119,7 @@ def list_postponed_steps(snapshot: Snapshot) -> Iterator[Wait]:
             if not blocker.attention and blocker.reason is not Reason.BACKING_OFF:
                 yield Wait(entry.hash, blocker.reason, blocker.sentence)
         elif (opening := find_next_opening(snapshot.target.policy, now)) > now:
-            cause = "The policy's `windows` or `blackouts` do not allow disabling it now."
-            yield Wait(entry.hash, Reason.NOT_DUE, cause, opening)
+            yield Wait(entry.hash, Reason.NOT_DUE, CLOSED_WINDOW_CAUSE, opening)
 
 
 def _list_waiting_keys(ledger: Ledger) -> list[RetiringKey]:

@@ -77,6 +77,9 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
         detail = "It contains several keys: run `rotator leaked`, which asks for the leaked key and revokes it."
     elif ledger.foreign.several:
         detail = f"It contains several keys: leave only one in {target.secret}, or give each key its own field and target."
+    elif target.is_customer and ledger.is_suspended_or_ended():
+        detail = "That matters only if the customer is resumed."
+        return Finding(Reason.FOREIGN_VALUE, detail, is_expected=True)
     else:
         detail = (
             "Applications' requests are rejected, unless the value is a working key of another account. "

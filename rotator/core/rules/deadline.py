@@ -20,6 +20,9 @@ from rotator.core.rules.known_files import is_known_invalid
 from rotator.core.rules.not_switched import find_routine_disable_blocker
 from rotator.core.rules.removal import is_failed_addition, is_kept_by_removal, is_retired_by_removal
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
+from rotator.core.scheduling.windows import find_next_opening
+
+CLOSED_WINDOW_CAUSE = "The policy's `windows` or `blackouts` do not allow disabling it now."
 
 
 def add_deadline_findings(snapshot: Snapshot, findings: Iterable[Finding]) -> tuple[Finding, ...]:
@@ -85,6 +88,9 @@ def _build_finding(snapshot: Snapshot, key: RetiringKey) -> Finding:
     cannot disable it any sooner.
     """
     blocker = _find_blocker(snapshot, key)
+    now = snapshot.earliest_now
+    if blocker is None and find_next_opening(snapshot.target.policy, now) > now:
+        return Finding(Reason.BLOCKED, CLOSED_WINDOW_CAUSE, key.hash, is_expected=True)
     cause = blocker.sentence if blocker else "rotator disables it once a run shows it to be unused."
     retire = f"rotator retire {snapshot.target.name} {short_hash(key.hash)}"
     detail = f"{cause} If no application needs the key, run `{retire}` to disable it now."

@@ -8,12 +8,14 @@ from datetime import timedelta
 import pytest
 from hypothesis import HealthCheck, given, settings
 
+from rotator.config.parsers import parse_blackout
 from rotator.core.formatting import format_timestamp
 from rotator.core.ledger.model import Deactivation, RetirementPolicy
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.planner.rotation import check_overdue
 from rotator.core.planner.status import RetiringKeyStatus, TargetStatus, build_target_status
 from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
+from rotator.core.rules.deadline import add_deadline_findings
 from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage
 from rotator.core.target import DeadlineAction, RotationWindow
 from tests.support.samples.builders import (
@@ -238,3 +240,25 @@ def test_an_overdue_finding_mentions_the_policys_windows() -> None:
     assert "within the policy's `windows` (UTC)" in finding.sentence
     (finding,) = check_overdue(snapshot(old))
     assert "windows" not in finding.sentence
+
+
+def test_an_untested_key_in_an_unknown_workspace_is_not_reported_as_deleted():
+    observed = snapshot(
+        ledger(served=served(workspace="hidden")),
+        lookups=key_lookups(gone=(A,)),
+        unknown_workspaces=frozenset({"hidden"}),
+        may_read_values=False,
+    )
+    reasons = build_target_status(observed, plan(observed)).problem_reasons
+    assert reasons == {Reason.WORKSPACE_UNKNOWN, Reason.WRONG_ACCOUNT}
+
+
+def test_an_old_key_that_waits_for_the_end_of_a_blackout_gets_no_advice_to_retire_it():
+    blackout = parse_blackout(f"{NOW:%Y-%m-%d}")
+    observed = snapshot(
+        ledger(retiring=(retiring(since=NOW - 60 * DAY),)),
+        target=target(policy=policy(blackouts=(blackout,))),
+    )
+    (finding,) = add_deadline_findings(observed, ())
+    assert "`blackouts`" in finding.detail
+    assert "retire" not in finding.detail

@@ -168,3 +168,10 @@ def test_status_and_plan_do_not_report_a_key_that_a_daemon_is_creating() -> None
         ).findings
         == ()
     )
+
+
+def test_status_shows_a_recent_untracked_key_only_if_the_ledger_records_it():
+    recent = listing(issued(A), issued(C, created_at=NOW))
+    for stored, expected in ((ledger(), []), (RECORDED, [C])):
+        observed = snapshot_with_untracked_key(stored, listing=recent, may_read_values=False)
+        assert [finding.key for finding in plan(observed).findings] == expected
