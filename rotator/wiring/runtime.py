@@ -314,6 +314,7 @@ class Runtime:
             self.holder,
             installation.copied_from,
             installation.adopted_until,
+            is_copy=self.config.backend.copy_of is not None,
         )
 
     def load_targets(

@@ -7,6 +7,7 @@ import pytest
 
 from rotator.core.ledger.activity_reads import ActivityTime
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
+from rotator.core.ledger.returned_keys import with_returned_key
 from rotator.core.rules.spending_readings import REVOKED_IN_USE
 from tests.compatibility.history import PREVIOUS
 from tests.support.releases.stages import Program
@@ -49,6 +50,7 @@ def test_the_previous_release_preserves_the_schedule_and_the_times_of_failed_rea
     assert before["extensions"].keys() == {"schedule", "schedule_changed_at"}
     times = {name.value: {old: stand.times().timestamp()} for name in ActivityTime}
     extensions = before["extensions"] | times | {REVOKED_IN_USE: {old: True}}
+    extensions |= with_returned_key(ledger(), "0" * 64).extensions
     vault.write(path, before | {"extensions": extensions})
 
     Program(stand, released(PREVIOUS)).do(f"rotate {NAME}")

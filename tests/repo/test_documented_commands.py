@@ -90,6 +90,7 @@ rotator generate examples --output DIR
 rotator generate examples --output examples
 rotator help COMMAND
 rotator history NAME
+rotator history NAME --since 365d
 rotator keys --csv
 rotator keys --json
 rotator keys --older-than 90d
@@ -145,6 +146,9 @@ MOUNT = "rotator vault-policy --mount team-a/secret"
 NAMES_ONLY = {
     "rotator add /srv/billing/.env",
     "rotator add secret/apps/NAME",
+    "rotator adopt shop",
+    "rotator rotate shop",
+    "rotator remove shop --revoke",
     "rotator deliver NAME",
     "rotator remove ~/shop/.env",
     "rotator rollback billing",

@@ -40,6 +40,9 @@ TESTS = {
         FAULT_TABLE,
         "integration/cli/rotate/test_rotate.py::test_other_fields_of_the_secret_stay",
     ],
+    "rotator never changes a [borrowed key]": [
+        "integration/ownership/test_two_installations.py::test_a_copy_changes_no_key_of_the_original_apart_from_the_two_exceptions",
+    ],
     "rotator stops making changes if it cannot trust what it sees": [
         "unit/engine/observation/test_resync.py::test_a_listing_rejected_as_unauthorized_blocks_all_writes",
         "unit/engine/observation/test_manual_changes.py::test_a_management_key_of_another_account_stops_everything",

@@ -55,6 +55,7 @@ def retire(
         results = retire_old_keys(config, name, key, timeout, caller)
     (outcome,) = results.outcomes
     lines = [f"{name}: {short_hash(key_hash)} is disabled" for key_hash in outcome.keys]
-    lines = lines or [f"{name} has no old key that still works"]
+    kind = "rotator may disable" if outcome.detail else "still works"
+    lines = lines or [f"{name} has no old key that {kind}"]
     json_fields = {"disabled": list(outcome.keys)} if as_json else None
     return print_single_outcome(results, *lines, json_fields=json_fields)

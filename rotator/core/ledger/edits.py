@@ -38,6 +38,7 @@ from rotator.core.ledger.model import (
     ServedKey,
     SpendingReading,
 )
+from rotator.core.ledger.returned_keys import with_returned_key
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 
@@ -89,7 +90,7 @@ def _set_unconfirmed_disable(ledger: Ledger, key: str | None) -> Ledger:
 
 
 def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledger:
-    """Return the ledger with its served key, if any, retiring. A borrowed key is only forgotten.
+    """Return the ledger with its served key, if any, retiring. A borrowed key is only noted.
 
     A borrowed key that leaked does retire. If a key is withdrawn after rotator disabled it for a
     deactivation, it retires as disabled since that deactivation.
@@ -97,7 +98,8 @@ def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledge
     if ledger.served is None:
         return ledger
     if ledger.served.is_read_only:
-        return replace(ledger, served=None)  # the installation that owns the key retires it
+        # The installation that owns the key retires it.
+        return replace(with_returned_key(ledger, ledger.served.hash), served=None)
     entry = to_retiring_key(ledger.served, ledger.secret, since=since, why=why)
     is_disabled = entry.disable_claimed and not is_disable_unconfirmed(ledger, entry.hash)
     if ledger.paused is not None and is_disabled and why is Reason.WITHDRAWN:

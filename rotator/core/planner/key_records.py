@@ -14,6 +14,7 @@ from rotator.core.ledger.model import (
     RetiringKey,
     ServedKey,
 )
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.model.expiry import should_inherit_lifetime
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
@@ -67,7 +68,8 @@ def build_served_key(
         due_from=minted_at if claimed_at is None else min(published_at, now),
         secret_version=snapshot.secret.version,
         secret_created_time=snapshot.secret.created_time,
-        borrowed=marker is not None and marker.installation != snapshot.identity.installation,
+        borrowed=claimed_at is None
+        and is_borrowed(snapshot.identity, snapshot.observed_ledger.ledger, key),
     )
 
 

@@ -32,18 +32,21 @@ def preview_served_key(
     *,
     keys: Mapping[str, IssuedKey],
     usage: UsageSnapshot | None,
-    installation: str,
+    identity: ProcessIdentity,
     now: datetime,
 ) -> Snapshot:
     """Return a snapshot in which the target serves the key. Only the rules for limits may use it.
 
     Args:
+        ledger: the stored ledger, which in a copy may still be the original's.
         keys: the account's keys by hash.
         usage: the stored readings, which have the spending of keys that are gone.
     """
+    if ledger is not None and identity.copied_from and ledger.installation != identity.installation:
+        ledger = ledger.fork_for_copy(identity.installation)
     snapshot = Snapshot(
         target,
-        ProcessIdentity("", installation, ""),
+        identity,
         PlannerSettings(timedelta(), timedelta(), 0),
         ClaimIds("", ""),
         now,

@@ -82,7 +82,9 @@ class EndExemptions:
 
 def needs_exemption(snapshot: Snapshot, served: ServedKey, key: IssuedKey) -> bool:
     """Return whether a key that is being adopted keeps its own limit."""
-    if snapshot.target.is_customer and not served.borrowed and _has_stopped_working(snapshot, key):
+    if served.borrowed:
+        return True
+    if snapshot.target.is_customer and _has_stopped_working(snapshot, key):
         return False
     return not served.minted_by_us and has_spent_limit(snapshot.target.key, key)
 
@@ -193,7 +195,9 @@ def describe_exemption(snapshot: Snapshot) -> str:
     if any(iter_own_exempt_keys(snapshot)):
         return f"{summary}: the adopted key keeps its own limit {UNTIL_EXEMPTION_ENDS}."
     advice = f"`rotator rotate {target.name}` to replace the key"
-    if not (target.is_customer or served.borrowed or served.elsewhere):
+    if served.borrowed:
+        return f"{summary}, because the key belongs to another installation. To enforce it, run {advice}."
+    if not (target.is_customer or served.elsewhere):
         amount = format_limit_argument("AMOUNT", budget.limit.reset)
         advice = f"`rotator add --name {target.name} --limit {amount}` with an amount above the spending, or {advice}"
     return f"{summary}, so that the key in use is not cut off. To enforce it, run {advice}."

@@ -8,6 +8,7 @@ from rotator.core.keys.marker import parse_marker
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.actions import DeactivateKey, WithdrawField
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.model.snapshot import ObservedValue
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
@@ -15,6 +16,7 @@ from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, acq
 from rotator.engine.actions.direct import change_key_without_claim
 from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.context import Context
+from rotator.engine.installation import PLACEHOLDER_INSTALLATION
 from rotator.engine.observation.key_listing import list_account_keys
 from rotator.engine.observation.peer_ledgers import observe_stale_peers
 from rotator.engine.observation.secret_fields import find_unmanaged_refs
@@ -67,7 +69,7 @@ def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[st
     This suspends a customer without Vault, so it uses no ledger and takes no claim. A key that
     another target is known to serve stays enabled.
 
-    A marker must have this instance's name, but may have any installation id.
+    A marker must have this instance's name, and also this installation's id if that is known.
 
     Args:
         target: the target. Keys that were created for the same customer in other groups count too.
@@ -84,6 +86,7 @@ def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[st
     workspace = target.key.workspace_id
     identity = context.identity
     account = list_account_keys(context, frozenset({workspace} if workspace else ()))
+    knows_id = identity.installation != PLACEHOLDER_INSTALLATION.id
     has_keys = False
     target_names = (target.name, *target.sibling_targets)
     for key in account.keys.values():
@@ -92,6 +95,7 @@ def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[st
             marker is None
             or marker.target not in target_names
             or not marker.matches_instance(identity.instance)
+            or (knows_id and is_borrowed(identity, None, key))
         ):
             continue
         has_keys = True

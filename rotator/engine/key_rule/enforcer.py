@@ -9,6 +9,7 @@ from math import inf
 from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, label_key
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.spending.key_rule import (
     NO_RECORD,
     KeyRecord,
@@ -122,8 +123,6 @@ class RuleEnforcer:
     def _list_due(self, rule: KeyRule | None) -> list[str]:
         """Return the keys to enable or disable, and then the others, the largest spender first."""
         report = self._report
-        now = self._context.clock.now()
-        restored_at = self._context.identity.adopted_until
         ranks = {}
         for key_hash in report.keys.keys() - report.skipped:
             key = report.keys[key_hash]
@@ -131,7 +130,7 @@ class RuleEnforcer:
             if self._context.fleet.index.is_tracked_by_configured_target(key_hash):
                 if record != NO_RECORD:
                     ranks[key_hash] = (False, 0.0, key_hash)
-            elif step := plan_step(rule, key, record, now, self._hold, restored_at=restored_at):
+            elif step := self._plan_for_rule(rule, key, record):
                 ranks[key_hash] = (step.disabled is None, -(key.credits.monthly or 0.0), key_hash)
         return sorted(ranks, key=ranks.__getitem__)
 
@@ -228,9 +227,20 @@ class RuleEnforcer:
         return True
 
     def _plan(self, key: IssuedKey, record: KeyRecord) -> RuleStep | None:
+        return self._plan_for_rule(self._get_rule(), key, record)
+
+    def _plan_for_rule(
+        self, rule: KeyRule | None, key: IssuedKey, record: KeyRecord
+    ) -> RuleStep | None:
+        identity = self._context.identity
+        if is_borrowed(identity, None, key):
+            # If this copy has disabled the key, as 0.13.0 could, nothing else would enable it again.
+            is_own_record = identity.copied_at is None or record.since > identity.copied_at
+            if not (is_own_record and record.state is KeyState.DISABLED):
+                return None
+            rule = KeyRule(keeps_limits=True)
         now = self._context.clock.now()
-        restored_at = self._context.identity.adopted_until
-        return plan_step(self._get_rule(), key, record, now, self._hold, restored_at=restored_at)
+        return plan_step(rule, key, record, now, self._hold, restored_at=identity.adopted_until)
 
     def _replace_record(self, key_hash: str, new: KeyRecord) -> None:
         """Store a record, unless another process has changed it since it was read."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from rotator.core.ledger.returned_keys import list_returned_keys
 from rotator.core.target import SecretRef
 from rotator.engine.context import Context
 from rotator.engine.fleet.key_index import build_unconfigured_target
@@ -50,7 +51,7 @@ def _read_ledger_keys(context: Context, name: str) -> set[str]:
         raise UnknownOwnersError(f"the ledger of {name} is unusable: {observed.error_detail}")
     if (ledger := observed.ledger) is None:
         return set()
-    hashes = {key.hash for key in ledger.list_tracked_keys()}
+    hashes = {*list_returned_keys(ledger), *(key.hash for key in ledger.list_tracked_keys())}
     if context.fleet.index.find_target(name) is not None:
         return hashes
     # `rotator remove` has handed these keys back to the operator.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from rotator.core.model.borrowing import describe_borrowed_keys
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
@@ -53,5 +54,8 @@ def _check_adopted(
     assert ledger.served is not None  # otherwise the plan has a finding
     if postpones_max_age and not ledger.served.minted_by_us:
         postpone_max_age(operation.context, operation.target, ledger.served)
+    if ledger.served.borrowed:
+        borrowed = describe_borrowed_keys([ledger.served.hash])
+        operation.report_progress(f"{borrowed} A rotation only replaces it in the secret.")
     result_code = ResultCode.UNCHANGED if ledger.served.minted_by_us else ResultCode.ADOPTED
     return confirm_published(operation, report, ledger, ledger.served.hash, result_code)

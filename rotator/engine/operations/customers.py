@@ -21,6 +21,7 @@ from rotator.core.spending.thresholds import describe_exhausted_limit
 from rotator.core.target import AccessState, OverLimitAction
 from rotator.engine.observation.ledgers import read_ledger
 from rotator.engine.observation.observe import observe, satisfy_needs
+from rotator.engine.operations.borrowed_keys import describe_working_keys
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
@@ -125,7 +126,7 @@ def check_settings_applied(operation: Operation, report: ReconcileReport) -> Out
 
     A non-retryable failure, or a finding that needs attention, ends the operation. A deactivated
     target gives `DONE` with the reason and, if it has ended, the time at which its keys are
-    deleted.
+    deleted. Its detail names any borrowed key that keeps working.
     """
     plan, snapshot, failure = report.plan, report.snapshot, report.failure
     if failure is not None:
@@ -141,7 +142,8 @@ def check_settings_applied(operation: Operation, report: ReconcileReport) -> Out
         reason = ledger.paused.why
         deleted_at = ledger.paused.at + operation.target.policy.quarantine
         until = deleted_at if reason is Reason.ENDED else None
-        return Outcome(operation.name, ResultCode.DONE, reason=reason, until=until)
+        detail = describe_working_keys(operation.context, ledger)
+        return Outcome(operation.name, ResultCode.DONE, reason=reason, detail=detail, until=until)
     if ledger.served is None:
         return None
     return confirm_published(operation, report, ledger, None, ResultCode.DONE)

@@ -28,6 +28,8 @@ from rotator.core.keys.leak_response import (
 )
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
+from rotator.core.ledger.returned_keys import list_returned_keys
+from rotator.core.model.borrowing import describe_borrowed_keys
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.planner.emergency import (
@@ -260,6 +262,8 @@ class _EmergencyRotation:
         warnings = [*self._external_use_warnings(leaked), *_unread_warnings(unread)]
         if not request.single_key:  # `leaked` searches the files itself
             warnings += self._copy_warnings(leaked)
+            returned = (key for key in list_returned_keys(ledger) if key not in hashes)
+            warnings += filter(None, [describe_borrowed_keys(returned)])
         return replace(outcome, keys=hashes, detail=outcome.detail or "; ".join(warnings))
 
     def _check_deactivated(self, report: ReconcileReport, ledger: Ledger) -> Outcome | None:

@@ -11,6 +11,7 @@ from dataclasses import replace
 from rotator.core.formatting import format_names
 from rotator.core.keys.model import KeyLimit
 from rotator.core.ledger import edits
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.model.snapshot import Snapshot
 from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.direct import set_limit_without_plan
@@ -76,7 +77,8 @@ def _select_keys(context: Context, snapshot: Snapshot) -> list[str]:
             f"{format_names(unreadable)} could not be read, and may use the same key"
         )
     users = sorted(index.other_targets_serving(served, name))
-    if users or (snapshot.served is not None and snapshot.served.is_read_only):
+    key = context.issuer.get(served) if served else None
+    if users or (key is not None and is_borrowed(context.identity, ledger, key)):
         raise RotatorError(
             f"its key is also used by {format_names(users) or 'another installation'}. "
             f"`rotator rotate {name}` gives it a key of its own"
@@ -85,6 +87,7 @@ def _select_keys(context: Context, snapshot: Snapshot) -> list[str]:
         key_hash
         for key_hash in hashes
         if not (key_hash in tracked and tracked[key_hash].compromised)
+        if not (snapshot.served and snapshot.served.borrowed and snapshot.served.hash == key_hash)
         if not index.other_targets_serving(key_hash, name)
         if key_hash == served or not snapshot.unmanaged_refs.get(key_hash)
     ]

@@ -8,6 +8,7 @@ from rotator.core.formatting import short_hash
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import RemovalMode, RetiringKey
 from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.engine.operations.borrowed_keys import describe_working_keys
 from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation, resolve_key_prefix
@@ -34,6 +35,8 @@ def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
     context = operation.context
     target = operation.target
     ledger = observe_with_ledger(context, target).snapshot.ledger
+    if borrowed := describe_working_keys(context, ledger):
+        operation.report_progress(borrowed)
     selected = ledger.retiring
     if prefix is not None:
         key_hash = resolve_key_prefix(target, ledger, prefix, served=False)
@@ -46,7 +49,7 @@ def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
     }
     keys = tuple(sorted(pending))
     if not keys:
-        return Outcome(target.name, ResultCode.UNCHANGED)
+        return Outcome(target.name, ResultCode.UNCHANGED, detail=borrowed)
     operation.audit("retire", " ".join(keys), keys[0] if len(keys) == 1 else None)
     edit_ledger(context, target, edits.ForceRetireKeys(frozenset(keys)))
     return _wait_until_disabled(operation, keys)

@@ -11,6 +11,7 @@ from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.deactivate import disable_keys_by_name
+from rotator.engine.operations.borrowed_keys import require_all_keys_stopped
 from rotator.engine.operations.customers import check_settings_applied
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import MIN_RETRY_SECONDS, run_until
@@ -138,7 +139,7 @@ def _suspend_through_ledger(
             context, target, edits.SetDeactivation(suspension, frozenset(fallback.disabled_keys))
         )
     if outcome.verdict is not ResultCode.FAILED:
-        return outcome
+        return require_all_keys_stopped(context, outcome)
     if fallback.has_succeeded:  # the process that causes the delay finishes the suspension
         detail = f"its keys are disabled, and stay disabled: {outcome.detail.rstrip('.')}. {_ADOPTED_KEY_WARNING}"
         return replace(outcome, verdict=ResultCode.ATTENTION, detail=detail)

@@ -14,6 +14,7 @@ from rotator.config.toml_edit import append_element, remove_table, remove_value,
 from rotator.core.formatting import format_names, quote_untrusted, short_hash
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.keys.owner import KeyRole, classify_key
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.spending.key_rule import (
     NO_RECORD,
     KeyRule,
@@ -256,6 +257,8 @@ def _preview(
         )
         if owner.role is not KeyRole.UNKNOWN:
             reason = _SKIPPED_OWNERS.get(owner.role, "used by a target")
+        elif is_borrowed(context.identity, None, key):
+            reason = "left to the installation that `copy_of` names"
         elif steps := preview_steps(rule, key, record, now):
             preview.steps.extend(steps)
             continue

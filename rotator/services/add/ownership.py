@@ -9,6 +9,7 @@ from datetime import datetime
 from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.model.snapshot import ProcessIdentity
 from rotator.core.reasons import Reason
 from rotator.core.spending.key_rule import is_at_limit
 from rotator.errors import Problem
@@ -36,6 +37,7 @@ class Inventory:
     keys: Mapping[str, IssuedKey]
     describe_unlisted: Callable[[str], Problem]
     now: datetime
+    identity: ProcessIdentity
 
     def find_owners(self, key_hash: str) -> list[StoredTarget]:
         """Return the targets that serve a key, followed by those that have it as an old key."""

@@ -26,6 +26,7 @@ from rotator.core.formatting import format_names, iter_numbered_names, short_has
 from rotator.core.keys.discovery import slugify
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.reasons import Reason
 from rotator.core.rules.removal import list_application_keys
 from rotator.core.target import HookEvent, SecretRef
@@ -308,6 +309,11 @@ def _find_replaced_key(inventory: Inventory, prefix: str) -> IssuedKey:
     else:
         # A key that no longer works can still pass on its limit and its protections.
         problem = inventory.find_import_problem(key, must_work=False)
+    if problem is None and is_borrowed(inventory.identity, None, key):
+        problem = Problem(
+            "it may belong to the installation that `copy_of` names",
+            "Omit --replaces. If the key is this copy's, run `rotator keys disable` once it is unused",
+        )
     if problem:
         raise ChangeRefusedError(
             f"cannot replace the key {short_hash(key.hash)}, because {format_key_problem(problem)}"

@@ -39,6 +39,7 @@ from rotator.services.add.model import (
     TargetPlan,
 )
 from rotator.services.add.plan import find_free_name
+from rotator.services.add.state import preview_identity
 from rotator.services.common.clock import current_time
 from rotator.services.common.errors import ChangeRefusedError
 
@@ -185,7 +186,7 @@ def add_effects(
                 planned.key,
                 keys=keys,
                 usage=usage,
-                installation=installation.id if installation else "",
+                identity=preview_identity(edited, installation, current_time()),
                 now=current_time(),
             )
             peers = {

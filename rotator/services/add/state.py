@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 
 from rotator.adapters import application_files
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
 from rotator.config import Config
-from rotator.core.keys.installation import Installation
+from rotator.core.keys.installation import Installation, InstallationConfig, reconcile_installation
 from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.application_files import ObservedFile
 from rotator.core.model.liveness import LastRun
+from rotator.core.model.snapshot import ProcessIdentity
 from rotator.core.rules.removal import list_application_keys
 from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import SecretRef, Target
@@ -25,6 +27,7 @@ from rotator.engine.observation.ledgers import (
 from rotator.engine.storage.delivery_records import read_delivery_record
 from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.usage_reports import read_stored_usage
+from rotator.errors import OperatorActionRequiredError
 from rotator.ports import LedgerStore
 from rotator.services.common.errors import ChangeRefusedError
 
@@ -79,6 +82,21 @@ class StoreState:
     secret_paths: frozenset[str]
     last_run: LastRun | None
     usage: UsageSnapshot | None
+
+
+def preview_identity(config: Config, stored: Installation | None, now: datetime) -> ProcessIdentity:
+    """Return the identity with which `add` will act. A copy's store may still name the original."""
+    copy_of = config.backend.copy_of
+    own = stored or Installation("", config.instance)
+    with suppress(
+        OperatorActionRequiredError
+    ):  # That question stops the command before any change.
+        own = reconcile_installation(
+            own, InstallationConfig(config.instance, copy_of, "", frozenset()), now
+        )
+    return ProcessIdentity(
+        config.instance, own.id, "", own.copied_from, own.adopted_until, is_copy=copy_of is not None
+    )
 
 
 def read_store_state(

@@ -64,6 +64,7 @@ from rotator.services.add.setup import (
     open_new_setup,
     require_usable_store,
 )
+from rotator.services.add.state import preview_identity
 from rotator.services.add.vault import explain_manual_steps
 from rotator.services.common.clock import current_time
 from rotator.services.common.config_file import (
@@ -212,6 +213,7 @@ def _propose(
             account.list_keys(issuer),
             lambda key_hash: account.describe_unlisted(issuer, keys[key_hash]),
             current_time(),
+            preview_identity(setup.config, setup.store.installation, current_time()),
         )
         plan = plan_add(PlanInput(request, environ, setup.config, setup.text, files, inventory))
     plan = plan_settings(plan, request, setup.config, setup.text)

@@ -35,6 +35,7 @@ from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.target import AccessState, SecretRef
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerValidationError
+from rotator.engine.operations.borrowed_keys import require_all_keys_stopped
 from rotator.engine.operations.customers import apply_customer_settings, resume_customer
 from rotator.engine.operations.operation import Operation
 from rotator.errors import ServiceError
@@ -242,7 +243,9 @@ def _reconcile_target(
         raise error
     if request.is_resume:
         return resume_customer(operation, sibling_target_names(config.groups, operation.name))
-    return apply_customer_settings(operation)
+    outcome = apply_customer_settings(operation)
+    is_stop = "state" in request.settings
+    return require_all_keys_stopped(operation.context, outcome) if is_stop else outcome
 
 
 def _served_by_sibling(name: str, sibling: str) -> Outcome:

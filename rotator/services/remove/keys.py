@@ -13,6 +13,7 @@ from rotator.config.targets import HookTable
 from rotator.core.formatting import format_names
 from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey, TrackedKey
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.model.snapshot import PeerEntry, Snapshot
 from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.planner.key_records import build_retiring_key
@@ -91,7 +92,7 @@ def decide_keys(
         is_handed_over = entry == ledger.served and not (revoke or entry.compromised)
         if key is None or (invalid and not (invalid is Reason.DISABLED and is_handed_over)):
             continue
-        shared = _describe_other_users(context, snapshot, entry)
+        shared = _describe_other_users(context, snapshot, entry, key)
         use = _describe_possible_use(snapshot, ledger, entry, account, awaits_hook=awaits_hook)
         decision = replace(_decide(key, use, shared, revoke=revoke), is_leaked=entry.compromised)
         is_lost = is_failed_addition(snapshot) and snapshot.find_own_marker(key) is not None
@@ -227,12 +228,16 @@ def _may_await_hook(snapshot: Snapshot, hooks: Iterable[HookTable]) -> bool:
     return any(has_folder if path is None else not is_gone(path) for path in directories)
 
 
-def _describe_other_users(context: Context, snapshot: Snapshot, entry: TrackedKey) -> str:
+def _describe_other_users(
+    context: Context, snapshot: Snapshot, entry: TrackedKey, key: IssuedKey
+) -> str:
     """Return which other target, secret or installation uses a key, or ""."""
     target = snapshot.target
     index = context.fleet.index
-    served = snapshot.served
-    if served is not None and served.hash == entry.hash and served.is_read_only:
+    if (
+        is_borrowed(context.identity, snapshot.observed_ledger.ledger, key)
+        and not entry.compromised
+    ):
         return "it belongs to another installation"
     fields = find_unmanaged_refs(context, target, entry, final_check=True)
     users = {

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from rotator.config import Config
 from rotator.core.model.account_problems import AccountReport
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.spending.key_rule import NO_RECORD, RuleReport, preview_steps
 from rotator.daemon.monitors import AccountObservation, report_account
 from rotator.engine.context import Context
@@ -43,6 +44,7 @@ def add_unmanaged_keys(
         steps = [
             step
             for key in (keys.values() if preview else ())
+            if not is_borrowed(context.identity, None, key)
             for step in preview_steps(rule, key, records.get(key.hash, NO_RECORD), report.now)
         ]
         owned = find_target_keys(context) if steps else {}

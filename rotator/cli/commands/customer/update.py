@@ -162,7 +162,8 @@ def _print_outcome(
             pending = f"; once it is active: {'; '.join(parts)}"
         else:
             pending = ""
-        echo(f"{outcome.name} is {outcome.reason}: all its keys are disabled{pending}")
+        keys = outcome.detail.rstrip(".") or "all its keys are disabled"
+        echo(f"{outcome.name} is {outcome.reason}: {keys}{pending}")
         return
     if outcome.new is not None:
         file_or_secret = config.locate_file(location.path) or location.path

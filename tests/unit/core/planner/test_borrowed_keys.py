@@ -9,7 +9,9 @@ import pytest
 from rotator.core.ledger.codec import decode_ledger, encode_ledger
 from rotator.core.ledger.edits import MarkCompromised, PromoteKey, RecordSecretDrift
 from rotator.core.ledger.model import Deactivation, Ledger
+from rotator.core.ledger.returned_keys import list_returned_keys, with_returned_key
 from rotator.core.model.actions import RotateKey
+from rotator.core.model.borrowing import is_borrowed
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState
 from tests.support.samples.builders import (
@@ -98,3 +100,37 @@ def test_a_borrowed_key_that_is_put_back_waits_for_the_next_scheduled_rotation()
         followed.apply(stored_ledger), identity=COPY, secret=observed_secret(4, A), lookups=keys
     )
     assert plan(again).action is None
+
+
+WITHOUT_STATE = replace(IDENTITY, installation=OWN, is_copy=True)
+WITH_STATE = replace(COPY, is_copy=True, adopted_until=NOW)
+OLDER = issued(A, name="console", created_at=NOW - HOUR)
+NEWER = replace(OLDER, created_at=NOW + HOUR)
+
+
+@pytest.mark.parametrize(
+    ("identity", "stored", "key", "expected"),
+    [
+        (IDENTITY, BORROWED, OLDER, True),
+        (WITH_STATE, ledger(), OLDER, False),
+        (WITH_STATE, ledger(served=None, retiring=(retiring(A),)), OLDER, False),
+        (COPY, None, issued(A), True),
+        (replace(IDENTITY, instance="renamed", is_copy=True), None, issued(A), False),
+        (IDENTITY, None, OLDER, False),
+        (IDENTITY, with_returned_key(ledger(served=None), A), OLDER, True),
+        (WITH_STATE, None, OLDER, True),
+        (WITH_STATE, None, replace(OLDER, created_at=None), True),
+        (WITH_STATE, None, NEWER, False),
+        (replace(WITHOUT_STATE, adopted_until=NOW), None, NEWER, True),
+    ],
+)
+def test_the_ledger_decides_then_the_marker_and_then_the_age(identity, stored, key, expected):
+    assert is_borrowed(identity, stored, key) is expected
+
+
+def test_the_last_twenty_returned_keys_are_stored():
+    stored = ledger()
+    for number in (*range(25), 10):
+        stored = with_returned_key(stored, str(number))
+    kept = list_returned_keys(decode_ledger(encode_ledger(stored)))
+    assert sorted(map(int, kept)) == list(range(5, 25))
