@@ -268,12 +268,14 @@ def _write_if_changed(
 def _encode_installation(installation: Installation) -> dict[str, Any]:
     """Return the installation's document. Unset fields are omitted, as in earlier releases."""
     until = installation.adopted_until
+    copied_at = installation.copied_at
     fields = {
         "id": installation.id,
         "schema": SCHEMA_VERSION,
         "instance": installation.instance,
         "copied_from": installation.copied_from,
         "adopted_until": until.astimezone(UTC).isoformat() if until is not None else None,
+        "copied_at": copied_at.astimezone(UTC).isoformat() if copied_at is not None else None,
     }
     return {name: value for name, value in fields.items() if value is not None}
 
@@ -313,11 +315,14 @@ def _decode_installation(
             "the document is invalid and was left unchanged; restore an older version"
         )
     instance, copied_from = document.get("instance"), document.get("copied_from")
+    adopted_until = _parse_time(document, "adopted_until")
     return Installation(
         id=str(installation_id),
         instance=instance if isinstance(instance, str) else None,
         copied_from=copied_from if _is_installation_id(copied_from) else None,
-        adopted_until=_parse_adopted_until(document),
+        adopted_until=adopted_until,
+        # 0.13.0 stored a copy's first run only in `adopted_until`, which `adopt --all` advances.
+        copied_at=(_parse_time(document, "copied_at") or adopted_until) if copied_from else None,
     )
 
 
@@ -325,10 +330,10 @@ def _is_installation_id(value: object) -> bool:
     return isinstance(value, str) and _ID_PATTERN.fullmatch(value) is not None
 
 
-def _parse_adopted_until(document: Mapping[str, Any]) -> datetime | None:
-    """Return the document's `adopted_until` time, or None if it is missing or invalid."""
+def _parse_time(document: Mapping[str, Any], name: str) -> datetime | None:
+    """Return one of the document's times, or None if it is missing or invalid."""
     with suppress(KeyError, TypeError, ValueError):
-        return parse_timestamp(document["adopted_until"])
+        return parse_timestamp(document[name])
     return None
 
 

@@ -315,6 +315,7 @@ class Runtime:
             installation.copied_from,
             installation.adopted_until,
             is_copy=self.config.backend.copy_of is not None,
+            copied_at=installation.copied_at,
         )
 
     def load_targets(

@@ -58,9 +58,10 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
     customer = parse_customer_ref(name)
     if customer is not None and outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
         hint = f"`rotator customer resume {customer.customer_id}` enables its key again"
-        return print_single_outcome(
-            results, f"{name} is {outcome.reason}, so all its keys are disabled ({hint})"
+        keys = (
+            f"but {outcome.detail}" if outcome.detail else f"so all its keys are disabled ({hint})"
         )
+        return print_single_outcome(results, f"{name} is {outcome.reason}, {keys}")
     return print_single_outcome(
         results, f"{name} is released{f': {outcome.detail}' if outcome.detail else ''}"
     )

@@ -177,7 +177,9 @@ def _print_target_preview(plan: RemovePlan, removal: TargetRemoval) -> None:
     print_rows((*_list_config_rows(plan, removal), *_list_key_rows(removal)))
     echo()
     if removal.successor is None and not edit.has_target and removal.keys:
-        warn(f"if another configuration still has {name}, run the command with that one instead")
+        warn(
+            f"if another configuration of this installation still has {name}, run the command with that one instead"
+        )
     if removal.successor is not None and not removal.select_keys(KeyFate.REVOKED):
         warn(
             f"{name} was renamed to {removal.successor}, whose keys keep working. If no application "

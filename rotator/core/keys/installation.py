@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from rotator.core.keys.marker import parse_marker
@@ -33,12 +33,14 @@ class Installation:
         adopted_until: keys with this id that were created up to this time are ours even if no
             ledger tracks them, because an operator confirmed it. None if there was no such
             confirmation.
+        copied_at: when a copy first ran with the original's state, or None if that is unknown.
     """
 
     id: str
     instance: str | None = None
     copied_from: str | None = None
     adopted_until: datetime | None = None
+    copied_at: datetime | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +87,7 @@ def reconcile_installation(
         return stored
     if config.copy_of is not None and stored.instance in (config.copy_of, None):
         copy_id = derive_copy_id(stored.id, config.instance)
-        return Installation(copy_id, config.instance, stored.id, vault_now)
+        return Installation(copy_id, config.instance, stored.id, vault_now, copied_at=vault_now)
     if stored.instance is None:
         return replace(stored, instance=config.instance)
     raise OperatorActionRequiredError(

@@ -57,6 +57,7 @@ class ProcessIdentity:
         adopted_until: keys with this installation's id that were created before this time count as
             its own, even if no ledger tracks them.
         is_copy: whether the configuration has ``copy_of``, with or without copied state.
+        copied_at: a time by which the original's state had been copied, or None without such state.
     """
 
     instance: str
@@ -65,11 +66,7 @@ class ProcessIdentity:
     copied_from: str | None = None
     adopted_until: datetime | None = None
     is_copy: bool = field(default=False, kw_only=True)
-
-    @property
-    def copied_at(self) -> datetime | None:
-        """A time by which the original's state had been copied, or None without copied state."""
-        return self.adopted_until if self.copied_from is not None else None
+    copied_at: datetime | None = field(default=None, kw_only=True)
 
     @property
     def host(self) -> str:

@@ -7,14 +7,19 @@ from collections.abc import Iterator
 from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.borrowing import describe_borrowed_keys
+from rotator.core.model.snapshot import Snapshot
 
 
-def list_key_warnings(before: Ledger | None, after: Ledger) -> Iterator[str]:
+def list_key_warnings(snapshot: Snapshot, after: Ledger) -> Iterator[str]:
     """Yield a sentence if one action has borrowed a key, replaced such a key, or followed a copy."""
-    old = before.served if before is not None else None
+    before = snapshot.observed_ledger.ledger
+    old = snapshot.served
     new = after.served
-    if old is not None and old.borrowed and not after.tracks_key(old.hash):
-        yield f"the replaced key {describe_borrowed_keys([old.hash])}"
+    if old and old.borrowed and not snapshot.find_served_key_problem(snapshot.earliest_now):
+        if after.find_retiring_key(old.hash):
+            yield f"the leaked key {short_hash(old.hash)} belongs to another installation: replace it there too."
+        elif not after.tracks_key(old.hash):
+            yield f"the former key {describe_borrowed_keys([old.hash])}"
     if new is None:
         return
     key = short_hash(new.hash)

@@ -78,7 +78,7 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
     elif ledger.foreign.several:
         detail = f"It contains several keys: leave only one in {target.secret}, or give each key its own field and target."
     elif target.is_customer and ledger.is_suspended_or_ended():
-        detail = "That matters only if the customer is resumed."
+        detail = "If it is a working key of another account, disable it in that account."
         return Finding(Reason.FOREIGN_VALUE, detail, is_expected=True)
     else:
         detail = (

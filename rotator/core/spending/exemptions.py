@@ -17,6 +17,7 @@ from rotator.core.formatting import format_limit, format_limit_argument, format_
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import Ledger, ServedKey
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
+from rotator.core.model.borrowing import describe_borrowed_keys
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.adopted_keys import (
@@ -175,6 +176,8 @@ def describe_exemption(snapshot: Snapshot) -> str:
     """Say that the configured limit is not enforced yet and what enforces it, or return ""."""
     target = snapshot.target
     served = snapshot.served
+    if served and served.borrowed and snapshot.ledger.paused and snapshot.is_key_valid(served.hash):
+        return describe_borrowed_keys([served.hash])  # Not even a suspension is enforced on it.
     if served is None or target.key.limit in (None, inf) or snapshot.ledger.paused:
         return ""
     if is_shared_without_limit(snapshot):

@@ -11,6 +11,7 @@ from rotator.core.model.actions import NeedKeyListing, NeedKeyLookup, Observatio
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
+from rotator.core.rules.conditions import check_foreign_value
 from rotator.core.spending.adopted_keys import is_exemption_temporary
 from rotator.core.spending.exemptions import (
     describe_exemption,
@@ -142,6 +143,8 @@ def check_settings_applied(operation: Operation, report: ReconcileReport) -> Out
         reason = ledger.paused.why
         deleted_at = ledger.paused.at + operation.target.policy.quarantine
         until = deleted_at if reason is Reason.ENDED else None
+        if foreign := check_foreign_value(snapshot):
+            operation.report_progress(foreign.sentence)
         detail = describe_working_keys(operation.context, ledger)
         return Outcome(operation.name, ResultCode.DONE, reason=reason, detail=detail, until=until)
     if ledger.served is None:

@@ -28,8 +28,6 @@ from rotator.core.keys.leak_response import (
 )
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
-from rotator.core.ledger.returned_keys import list_returned_keys
-from rotator.core.model.borrowing import describe_borrowed_keys
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.planner.emergency import (
@@ -44,6 +42,7 @@ from rotator.engine.context import Context
 from rotator.engine.observation.known_files import inspect_as_sources
 from rotator.engine.observation.observe import observe_with_value
 from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
+from rotator.engine.operations.borrowed_keys import describe_working_keys
 from rotator.engine.operations.ledger_edits import edit_ledger, edit_peer_ledgers
 from rotator.engine.operations.loop import WaitReporter, run_until
 from rotator.engine.operations.operation import Operation
@@ -262,8 +261,7 @@ class _EmergencyRotation:
         warnings = [*self._external_use_warnings(leaked), *_unread_warnings(unread)]
         if not request.single_key:  # `leaked` searches the files itself
             warnings += self._copy_warnings(leaked)
-            returned = (key for key in list_returned_keys(ledger) if key not in hashes)
-            warnings += filter(None, [describe_borrowed_keys(returned)])
+            warnings += filter(None, [describe_working_keys(self._follow_up_context, ledger)])
         return replace(outcome, keys=hashes, detail=outcome.detail or "; ".join(warnings))
 
     def _check_deactivated(self, report: ReconcileReport, ledger: Ledger) -> Outcome | None:

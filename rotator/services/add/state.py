@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from rotator.adapters import application_files
@@ -88,15 +88,11 @@ def preview_identity(config: Config, stored: Installation | None, now: datetime)
     """Return the identity with which `add` will act. A copy's store may still name the original."""
     copy_of = config.backend.copy_of
     own = stored or Installation("", config.instance)
-    with suppress(
-        OperatorActionRequiredError
-    ):  # That question stops the command before any change.
-        own = reconcile_installation(
-            own, InstallationConfig(config.instance, copy_of, "", frozenset()), now
-        )
-    return ProcessIdentity(
-        config.instance, own.id, "", own.copied_from, own.adopted_until, is_copy=copy_of is not None
-    )
+    settings = InstallationConfig(config.instance, copy_of, "", frozenset())
+    with suppress(OperatorActionRequiredError):  # That question precedes any change.
+        own = reconcile_installation(own, settings, now)
+    identity = ProcessIdentity(config.instance, own.id, "", own.copied_from)
+    return replace(identity, is_copy=copy_of is not None, copied_at=own.copied_at)
 
 
 def read_store_state(

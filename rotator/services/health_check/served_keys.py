@@ -37,6 +37,7 @@ from rotator.core.target import AccessState
 from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.engine.observation.secret_fields import extract_key
+from rotator.engine.operations.borrowed_keys import describe_working_keys
 from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.services.customers.group_summary import SUMMARY_OMISSIONS
 from rotator.services.health_check.exemptions import announce_exemption_ends
@@ -288,6 +289,8 @@ def _check_named_targets(
             yield _build_warning(detail, hint)
         elif access is not AccessState.ACTIVE:
             detail = f"{name} is {access}, so all its keys are disabled"
+            if row.view.ledger and (borrowed := describe_working_keys(context, row.view.ledger)):
+                detail = f"{name} is {access}, but {borrowed}"
             resume = f"`rotator customer resume {name}` enables them"
             hint = f"`rotator history {name}` shows who made the change, and {resume}"
             if not row.target.is_customer:

@@ -68,7 +68,7 @@ def test_a_handover_fails_no_request_and_leaves_one_working_key(stand, teams, re
     section = section_of(
         (ROOT / "docs/changes.md").read_text(), "Hand a target over to another installation"
     )
-    remove, adopt, rotate, revoke, _ = re.findall("`rotator (.+?)`", section)
+    remove, adopt, rotate, revoke, *_ = re.findall("`rotator (.+?)`", section)
     former, new = teams
     works = stand.sandbox.account.works
     former.configure("shop", "search")
@@ -88,6 +88,7 @@ def test_a_handover_fails_no_request_and_leaves_one_working_key(stand, teams, re
         former.served("apps/search"),
     }
     assert "no old key that still works" in new.run("retire shop")
+    assert "stays enabled" not in new.run("rotate shop --compromised")
     former.update_policy()
     for team in teams:
         team.assert_healthy()
@@ -112,10 +113,13 @@ def test_a_customers_former_key_is_reported_until_the_former_installation_disabl
     new.configure(more=GROUP)
     new.assert_healthy()
     assert "stays enabled" in new.run("customer suspend acme", 3)
+    for command in ("status customers/acme", "release customers/acme"):
+        assert "stays enabled" in new.run(command)
     new.assert_healthy()
     new.run("customer resume acme")
     new.run("rotate customers/acme")
     assert f"{old[:12]} belongs to another installation" in new.run("customer end acme", 3)
+    assert "stays enabled" in new.run("check customers/acme")
     assert stand.sandbox.account.works(old)
 
     former.run(f"keys disable {old} --yes")

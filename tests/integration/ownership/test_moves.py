@@ -40,6 +40,7 @@ def test_another_accounts_key_needs_attention_only_once_its_customer_is_resumed(
     patch(stand, acme={"state": "suspended"})
     for command in ("run --once", "status", "check"):
         run(stand, command)
+    assert "disable it in that account" in run(stand, "customer suspend acme")
     assert "--overwrite-foreign" in run(stand, "customer resume acme", 3)
 
 
@@ -67,3 +68,19 @@ def test_a_suspension_by_name_spares_another_installation_with_the_same_instance
     key = harness.account.make(NewKeySpec(str(marker))).key
     assert not disable_keys_by_name(harness.context, harness.targets[0], set())
     assert harness.account.accepts(key.hash)
+
+
+def test_a_renamed_copy_keeps_the_keys_that_are_newer_than_its_first_run(
+    stand, fixed_date, advance_clock
+):
+    run(stand, "run --once")
+    edit(stand, '"test"', '"staging"')
+    edit(stand, "[vault]\n", '[unmanaged_keys]\nlimit = 1\n[vault]\ncopy_of = "test"\n')
+    run(stand, "run --once")
+    advance_clock(timedelta(hours=1))
+    key = key_hash(stand.make_key())
+    advance_clock(timedelta(hours=1))
+    edit(stand, '"staging"', '"renamed"')
+    run(stand, "adopt --all")
+    run(stand, "run --once")
+    assert stand.issued()[key]["limit"] == 1

@@ -201,7 +201,8 @@ def keys_commands(copy):
 
 
 def leak(copy):
-    copy.run_for_each("rotate {name} --compromised")
+    for output in copy.run_for_each("rotate {name} --compromised"):
+        assert "replace it there too" in output
     report = "\n".join(copy.keys[name] for name in CUSTOMERS)
     with patch("rotator.cli.commands.leaked.command.read_input", report.encode):
         copy.run("leaked --yes")

@@ -103,7 +103,7 @@ def test_a_borrowed_key_that_is_put_back_waits_for_the_next_scheduled_rotation()
 
 
 WITHOUT_STATE = replace(IDENTITY, installation=OWN, is_copy=True)
-WITH_STATE = replace(COPY, is_copy=True, adopted_until=NOW)
+WITH_STATE = replace(COPY, is_copy=True, copied_at=NOW)
 OLDER = issued(A, name="console", created_at=NOW - HOUR)
 NEWER = replace(OLDER, created_at=NOW + HOUR)
 
