@@ -19,6 +19,7 @@ class StoreKind:
         edit_advice: how to edit a secret without removing its key.
         peer_scan_note: what to add to the warning that other ledgers were not searched.
         undelete_advice: how to restore the fields of a deleted `version` of the secret at `path`.
+        restart_note: what to add to the advice to restart an application whose key is rejected.
     """
 
     name: str
@@ -28,6 +29,7 @@ class StoreKind:
     edit_advice: str
     peer_scan_note: str = ""
     undelete_advice: str = ""
+    restart_note: str = ""
 
     @property
     def table(self) -> str:
@@ -52,6 +54,7 @@ VAULT_STORE = StoreKind(
         "`vault kv patch {path} NAME=VALUE`. If Vault no longer has that version, take the fields "
         "from their source"
     ),
+    restart_note=" A Vault Agent or secrets operator must fetch the new key before a restart helps.",
 )
 EMBEDDED_STORE = StoreKind(
     name=STORE,

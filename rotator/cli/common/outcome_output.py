@@ -19,6 +19,7 @@ from rotator.cli.output import (
 )
 from rotator.core.formatting import format_names, format_utc_day, short_hash
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
+from rotator.core.store_kind import VAULT_STORE
 from rotator.core.target import parse_customer_ref
 from rotator.services.common.operation_runner import OperationResults
 
@@ -92,9 +93,7 @@ def _print_restart_advice(outcomes: Iterable[Outcome]) -> None:
     verb, application = ("has", "it") if len(names) == 1 else ("have", "each application")
     impact = " Its requests fail until then." if is_cut_off else ""
     if is_cut_off and not all(in_file):
-        impact += (
-            " A Vault Agent or secrets operator must fetch the new key before a restart helps."
-        )
+        impact += VAULT_STORE.restart_note
     # Applications usually poll Vault, and after routine work, scripts expect no standard error.
     report = warn if is_cut_off or any(in_file) else print_terminal_hint
     report(

@@ -128,7 +128,7 @@ def _must_wait(snapshot: Snapshot, served: ServedKey) -> bool:
     """Return whether a delivery must wait for a backoff or for more urgent work.
 
     A slow hook must not delay the disabling of a leaked key. An emergency therefore delivers
-    nothing: its command requests the delivery once all leaked keys of all targets are disabled.
+    nothing: its command requests the delivery once the target's leaked keys are disabled.
     A key that the operator's request is about to replace is not delivered either.
     """
     ledger = snapshot.ledger

@@ -64,7 +64,7 @@ def _advise_restart(snapshot: Snapshot) -> str:
     """Return which applications an operator must restart after an invalid key was served."""
     if any(not hook.is_push for hook in snapshot.select_hooks(HookEvent.PUBLISHED)):
         return "An application that the target's hooks do not restart may still use that key."
-    return "Restart any application that still uses that key."
+    return f"Restart any application that still uses that key.{snapshot.settings.store_kind.restart_note}"
 
 
 def _check_put_back(snapshot: Snapshot, key: ServedKey) -> Finding | None:

@@ -493,7 +493,8 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
     may_roll_back = not is_requested and (snapshot.ledger.failure is None or wait is not None)
     if is_unusable and may_roll_back and (rollback := _plan_auto_rollback(snapshot)):
         return replace(rollback, reason=reason)
-    urgent = replace_reason is not None or reason in EMERGENCY_REASONS or reason is Reason.EXPIRING
+    is_invalid = replace_reason is not None or diagnosis_plan is not None
+    urgent = is_invalid or reason in EMERGENCY_REASONS or reason is Reason.EXPIRING
     rotation = _plan_new_key(snapshot, reason, urgent=urgent)
     # The rotation's lookups come first, because they show whether a leaked key still works.
     return wait if wait is not None and rotation.action is not None else rotation

@@ -91,7 +91,11 @@ def test_no_hook_runs_for_a_key_that_was_deleted_in_the_console(has_older_listin
 
 
 @pytest.mark.parametrize(
-    ("hooks", "advice"), [((), "Restart any application"), ((RESTART,), "hooks do not restart")]
+    ("hooks", "advice"),
+    [
+        ((), "Restart any application that still uses that key. A Vault Agent"),
+        ((RESTART,), "hooks do not restart"),
+    ],
 )
 def test_the_incident_says_that_the_key_was_deleted_and_what_to_restart(hooks, advice) -> None:
     contest = Contest("deleted", hooks=hooks)
