@@ -303,7 +303,7 @@ def check_too_many_invalid_keys(snapshot: Snapshot) -> Finding | None:
     if _is_covered_by_adoption(snapshot) or check_target_held(snapshot):
         return None
     detail = (
-        f"{invalid_count} keys are invalid, and the maximum is {snapshot.settings.max_dead}. "
+        f"{invalid_count} keys are invalid, and `daemon.max_dead` allows {snapshot.settings.max_dead}. "
         f"Check the OpenRouter account. To replace this key anyway, run `rotator rotate {snapshot.target.name}`."
     )
     return Finding(Reason.TOO_MANY_DEAD, detail)

@@ -736,7 +736,7 @@ def test_too_many_invalid_keys_stop_all_rotations(why: Reason) -> None:
     assert (result.reason, result.action) == (Reason.TOO_MANY_DEAD, None)
     crowd = Finding(
         Reason.TOO_MANY_DEAD,
-        "4 keys are invalid, and the maximum is 3. Check the OpenRouter account. To replace this key anyway, run `rotator rotate billing`.",
+        "4 keys are invalid, and `daemon.max_dead` allows 3. Check the OpenRouter account. To replace this key anyway, run `rotator rotate billing`.",
     )
     assert crowd in result.findings
     assert result.findings[0].attention
