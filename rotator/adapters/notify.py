@@ -22,6 +22,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from rotator import __version__
+from rotator.core.model.alerts import NotificationType
 from rotator.errors import RejectedError, RotatorError, TransientError
 from rotator.network.connector import connect
 from rotator.network.failures import describe_network_error
@@ -223,6 +224,19 @@ def _load_destination(url: Secret) -> tuple[Any, list[str]]:
     return destination, causes
 
 
+def _notify(destination: Any, title: str, text: str, notify_type: NotificationType) -> bool:
+    """Send a text to each service of a destination, and return whether all accepted it."""
+    import apprise
+
+    results = []
+    for service in destination:
+        # The type is part of these webhooks' payload, which receivers may match on.
+        is_webhook = service.protocol in ("json", "form", "xml")
+        kind = apprise.NotifyType["INFO" if is_webhook else notify_type.name]
+        results.append(apprise.Apprise(service).notify(text, title, kind, body_format="text"))
+    return all(results)
+
+
 def _describe_invalid_url(subject: str, url: Secret, problems: list[str]) -> str:
     """Return the error for a destination that apprise rejects, without any secret part of its URL."""
     message = f"{subject} {_INVALID_URL_MESSAGE}"
@@ -254,7 +268,7 @@ def send_to_url(url: Secret, title: str, text: str) -> str:
     """Send a notification to a destination that is not configured. Return why it failed, or ""."""
     destination, problems = _load_destination(url)
     with _delivery_scope(url, advice="check the URL") as causes:
-        if destination is not None and destination.notify(text, title, body_format="text"):
+        if destination is not None and _notify(destination, title, text, NotificationType.WARNING):
             return ""
     return next(iter(problems + causes), "the destination did not accept it; check the URL")
 
@@ -315,10 +329,18 @@ class Notifier:
         """
         self._read_destinations = read_destinations
 
-    def send(self, title: str, text: str, *, is_last_attempt: bool = True) -> str:
+    def send(
+        self,
+        title: str,
+        text: str,
+        *,
+        is_last_attempt: bool = True,
+        notify_type: NotificationType = NotificationType.INFO,
+    ) -> str:
         """Send a notification to every destination. This can block for a long time.
 
         With `is_last_attempt`, a destination that rejects the text is sent a short fallback text.
+        For the type `INFO`, apprise reports success without contacting Opsgenie or Jira.
 
         Returns:
             A description of the destinations that failed, or "" if all accepted the notification.
@@ -339,7 +361,7 @@ class Notifier:
                 continue
             with _delivery_scope(url) as causes:
                 delivered = any(
-                    destination.notify(body=body, title=title, body_format="text")
+                    _notify(destination, title, body, notify_type)
                     for body in ((text, _FALLBACK_MESSAGE) if is_last_attempt else (text,))
                 )
             if not delivered:
@@ -372,7 +394,7 @@ class Notifier:
             ):
                 # Only HTTP requests can be intercepted. Email would really be sent.
                 with _delivery_scope(url, probe=True) as causes:
-                    destination.notify(body="-", body_format="text")
+                    _notify(destination, "", "-", NotificationType.WARNING)
                 if causes:
                     yield f"destination {number} cannot be reached: {causes[0]}"
         if any(isinstance(url, RotatorError) for url in urls):

@@ -220,10 +220,12 @@ class AlertDispatcher:
         """
         title = f"rotator {self._instance}: {_summarize(new_alerts, alert_sets)}"
         text = "\n".join(map(escape_mentions_and_links, _format_lines(new_alerts, alert_sets)))
+        types = (alert_sets[subject].get_notification_type(alert) for subject, alert in new_alerts)
         try:
             failed_destinations = self._notifier.send(
                 title,
                 text,
+                notify_type=max(types),
                 is_last_attempt=self._consecutive_failures >= _FAILURES_BEFORE_SHORT_MESSAGE,
             )
         except ServiceError as error:

@@ -28,7 +28,7 @@ from rotator.core.planner.mass_replacement import (
     is_blocked_by_max_dead,
     with_shared_advice,
 )
-from rotator.core.reasons import Reason
+from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.unused_key import build_unused_key_alerts
 from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.byok import build_byok_alerts
@@ -160,11 +160,17 @@ def collect_target_alerts(
                 status.attention_findings, failure, report.finished_at, status.consumer_impact
             )
         )
-        ranks = {}
+        is_application = not report.target.is_customer
+        ranks = {
+            finding.sentence: (AlertSeverity.BLOCKING, 1.0)  # after the account's own problems
+            for finding in status.attention_findings
+            if is_application
+            and (finding.state is TargetState.REFUSED or finding.reason is Reason.TOO_MANY_DEAD)
+        }
         unchecked = _list_unchecked(snapshot)
         if snapshot is not None:
             spending = build_byok_alerts(snapshot)
-            ranks = dict.fromkeys(spending.values(), (AlertSeverity.OVERSPENDING, 0.0))
+            ranks |= dict.fromkeys(spending.values(), (AlertSeverity.OVERSPENDING, 0.0))
             if limit_alert := build_limit_alert(snapshot):
                 alert_name, text, severity = limit_alert
                 spending[alert_name] = text
@@ -179,7 +185,10 @@ def collect_target_alerts(
         # A reconcile that failed early has not checked everything. The early time resolves nothing.
         is_complete = plan is not None and plan.has_complete_findings
         observed_at = report.finished_at if is_complete else MIN_TIMESTAMP
-        yield name, AlertSet(observed_at, alerts, ranks=ranks, unchecked=unchecked)
+        alert_set = AlertSet(
+            observed_at, alerts, ranks=ranks, unchecked=unchecked, is_application=is_application
+        )
+        yield name, alert_set
 
 
 def _list_unchecked(snapshot: Snapshot | None) -> tuple[str, ...]:

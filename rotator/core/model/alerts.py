@@ -46,7 +46,7 @@ class AlertSeverity(IntEnum):
     """The order of a notification's lines. A long notification drops the last ones."""
 
     BLOCKING = auto()
-    """No key can be used or changed."""
+    """No key can be used or changed, or an application's served key is rejected."""
     FAULT = auto()
     """The default: a target or rotator itself needs an operator."""
     DISABLED = auto()
@@ -55,6 +55,14 @@ class AlertSeverity(IntEnum):
     NEARLY_SPENT = auto()
     THRESHOLD = auto()
     NOTICE = auto()
+
+
+class NotificationType(IntEnum):
+    """Apprise's types, by which a paging service decides whom to wake. The most severe is last."""
+
+    INFO = auto()
+    WARNING = auto()
+    FAILURE = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +78,7 @@ class AlertSet:
         resolved_message: the notification to send when all sent alerts are resolved, or "".
         ranks: by an alert's text, its severity and its position among alerts of that severity.
         unchecked: the names of alerts that the observation can neither raise nor resolve.
+        is_application: whether the subject is a target that is not a customer.
     """
 
     observed_at: datetime
@@ -78,9 +87,22 @@ class AlertSet:
     resolved_message: str = ""
     ranks: Mapping[str, tuple[AlertSeverity, float]] = field(default_factory=dict)
     unchecked: tuple[str, ...] = field(default=(), kw_only=True)
+    is_application: bool = field(default=False, kw_only=True)
 
     def get_rank(self, text: str) -> tuple[AlertSeverity, float]:
         return self.ranks.get(text, (AlertSeverity.FAULT, 0.0))
+
+    def get_notification_type(self, text: str) -> NotificationType:
+        """Return the type that an alert, or the resolved message, needs."""
+        severity = self.get_rank(text)[0] if self.alerts else AlertSeverity.NOTICE
+        if severity is AlertSeverity.BLOCKING:
+            return NotificationType.FAILURE
+        is_fault = severity in (AlertSeverity.FAULT, AlertSeverity.OVERSPENDING)
+        is_spent = severity in (AlertSeverity.DISABLED, AlertSeverity.AT_LIMIT)
+        # Customers and unmanaged keys reach their limits routinely, which must page nobody.
+        if is_fault or (is_spent and self.is_application):
+            return NotificationType.WARNING
+        return NotificationType.INFO
 
 
 def is_store_failure(failure: FailureRecord) -> bool:

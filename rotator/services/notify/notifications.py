@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from rotator.adapters.notify import find_url_problem, send_to_url
 from rotator.config import Config, SecretResolver
+from rotator.core.model.alerts import NotificationType
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ConfigurationError, RotatorError
 from rotator.secret import Secret
@@ -57,7 +58,9 @@ def send_test_notification(config: Config, caller: Caller) -> NotificationTestRe
             raise InvalidRequestError(
                 f"{config.source} has no destination in `notify.to`: run `rotator notify add`"
             )
-        failures = runtime.notifier.send(f"rotator {config.instance}", _TEST_MESSAGE)
+        failures = runtime.notifier.send(
+            f"rotator {config.instance}", _TEST_MESSAGE, notify_type=NotificationType.WARNING
+        )
     return NotificationTestResult(len(config.notify.to), failures)
 
 

@@ -1,0 +1,105 @@
+"""A notification has the type of its most severe new alert. Requests are recorded, never sent."""
+
+import io
+import json
+from urllib.parse import urlsplit
+
+import pytest
+import requests
+
+from rotator.adapters.notify import Notifier, send_to_url
+from rotator.core.model.alerts import AlertSet, AlertSeverity, NotificationType
+from rotator.secret import Secret
+from tests.support.samples.builders import NOW
+from tests.support.scenarios.customers import GROUP, key_of, patch, spend
+
+OPSGENIE = "opsgenie://example-key/"
+PAGERDUTY = "pagerduty://integration@example-key"
+NOTIFY = '[notify]\nto = [{ env = "NOTIFY_URL" }]\n'
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """The requests to all hosts except the stand's."""
+    recorded = []
+    send = requests.adapters.HTTPAdapter.send
+
+    def record(adapter, request, *args, **kwargs):
+        if urlsplit(request.url).hostname == "127.0.0.1":
+            return send(adapter, request, *args, **kwargs)
+        recorded.append(request)
+        response = requests.Response()
+        response.status_code = 200
+        response.raw = io.BytesIO(b"ok" if "slack" in request.url else b'{"requestId": "1"}')
+        return response
+
+    monkeypatch.setattr(requests.adapters.HTTPAdapter, "send", record)
+    return recorded
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        (OPSGENIE, (None, "the text", "the text")),
+        (f"{OPSGENIE}?action=new", ("the text",) * 3),
+        ("jira://example-key/", (None, "the text", "the text")),
+        ("jira://example-key/?action=new", ("the text",) * 3),
+        (PAGERDUTY, ('"info"', '"warning"', '"critical"')),
+        ("slack://T000/B000/example", ("#3AA3E3", "#CACF29", "#A32037")),
+        ("jsons://hook.test/", ('"type": "info"',) * 3),
+        ("form://hook.test/", ("type=info",) * 3),
+        ("xml://hook.test/", (">info<",) * 3),
+    ],
+)
+def test_each_service_gets_its_form_of_the_type(sent, url, expected):
+    for kind, part in zip(NotificationType, expected, strict=True):
+        sent.clear()
+        assert Notifier(lambda: [Secret(url)]).send("title", "the text", notify_type=kind) == ""
+        assert [part in str(request.body) for request in sent] == ([True] if part else [])
+
+
+def test_tests_and_the_probe_contact_a_pager(stand, sent):
+    stand.write(more=NOTIFY)
+    assert stand.call("notify", "test", NOTIFY_URL=OPSGENIE).exit_code == 0
+    assert send_to_url(Secret(OPSGENIE), "title", "text") == ""
+    assert not list(Notifier(lambda: [Secret(OPSGENIE)]).probe_destinations())
+    assert [request.method for request in sent] == ["POST", "POST", "HEAD"]
+
+
+@pytest.mark.parametrize("is_application", [False, True])
+def test_each_severity_has_a_type(is_application):
+    expected = {"BLOCKING": "FAILURE", "FAULT": "WARNING", "OVERSPENDING": "WARNING"}
+    if is_application:
+        expected |= {"DISABLED": "WARNING", "AT_LIMIT": "WARNING"}
+    for severity in AlertSeverity:
+        ranks = {"text": (severity, 0.0)}
+        alerts = AlertSet(NOW, {"name": "text"}, ranks=ranks, is_application=is_application)
+        assert alerts.get_notification_type("text").name == expected.get(severity.name, "INFO")
+
+
+@pytest.mark.usefixtures("fixed_date")
+def test_a_run_pages_by_its_most_severe_new_alert(stand, sent):
+    text = stand.write(more=GROUP + NOTIFY).read_text()
+    stand.path.write_text(text + 'key = { limit = 5.0, limit_reset = "monthly" }\n')
+    patch(stand, acme=None, beta=None, gamma=None)
+    account = stand.sandbox.account
+
+    def run(**environment):
+        sent.clear()
+        stand.call("run", "--once", NOTIFY_URL=PAGERDUTY, **environment)
+        return {json.loads(request.body)["payload"]["severity"] for request in sent}
+
+    assert not run()
+    assert run(STAND_MANAGEMENT_KEY=f"sk-or-v1-{'0' * 64}") == {"critical"}
+    assert run() == {"info"}, "the recovery"
+    account.spend(stand.served(), 5)
+    assert run() == {"warning"}
+    spend(stand, "acme", 20)
+    assert run() == {"info"}
+    for name in ("customers/beta", "billing-api"):
+        assert stand.call("hold", name, "--why", "no repair").exit_code == 0
+    account.set_disabled(key_of(stand, "beta")["hash"], disabled=True)
+    assert run() == {"warning"}
+    account.set_disabled(stand.served(), disabled=True)
+    spend(stand, "gamma", 11)
+    assert run() == {"critical"}
