@@ -339,7 +339,8 @@ class Runtime:
         except ServiceError as error:
             if tell is None:
                 raise
-            tell(f"skipping the customers of a group that cannot be loaded: {error}")
+            unless = ", unless they are known to be active" if self.customers.handles_leak else ""
+            tell(f"skipping the customers of a group that cannot be loaded{unless}: {error}")
         targets = (*self.config.targets, *self.customers.targets())
         # While the set of targets is incomplete, routine retirement disables and deletes no old
         # keys, because a missing target may still serve one of them.
@@ -429,7 +430,8 @@ def create_runtime(
     rate_limiter = RateLimiter(
         clock, openrouter.writes_per_minute, stopping, openrouter.writes_per_day
     )
-    customers = CustomerRegistry(config.groups, writable=not read_only)
+    handles_leak = emergency is not None and mode in (Mode.ROTATE, Mode.LEAKED)
+    customers = CustomerRegistry(config.groups, writable=not read_only, handles_leak=handles_leak)
     # This resolver cannot read from Vault, because it supplies what is needed to reach Vault.
     local_resolver = SecretResolver(os.environ)
     table = config.backend

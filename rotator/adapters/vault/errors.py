@@ -58,6 +58,11 @@ _NO_ACTIVE_NODE_PATTERN = re.compile(
 _TOO_LARGE_PATTERN = re.compile("too large|exceeds allowed")
 """Size limit errors of Vault and Consul. Despite status 500, they are definite rejections."""
 
+_TOO_MANY_STRINGS = Problem(
+    "the request has more JSON strings than OpenBao accepts",
+    "set `max_request_json_strings = 500000` in OpenBao's listener, and restart OpenBao",
+)
+
 _KV_UPGRADE_MESSAGE = "Upgrading from non-versioned"
 """The engine is being upgraded to version 2 (`vault kv enable-versioning`), which takes seconds."""
 
@@ -142,6 +147,9 @@ def interpret_response(
         return response
     if 300 <= status < 400:
         return _build_redirect_error(operation, raw, changes=changes)
+    if b"exceeded maximum number of strings" in raw.body:
+        # A `TooLargeError` would make rotator assume Consul's size limit, which does not help.
+        return RejectedError(SERVICE, operation, *_TOO_MANY_STRINGS, status=status)
     if status == 413:
         return TooLargeError(SERVICE, operation, "the request is too large", status=status)
     errors = response.document.get("errors")

@@ -143,7 +143,7 @@ def _choose_exit_code(result: SingleRunResult) -> int:
     """Return the exit code of ``run --once`` from the targets' states and failures.
 
     An interrupt, a failed key listing or an unfinished forced rotation gives 1, but a rejected
-    management key gives 3 unless the run was interrupted. Warnings turn 0 into 3.
+    management key gives 3 unless the run was interrupted or a sync failed. Warnings turn 0 into 3.
     """
     states = {target.status.state for target in result.targets}
     if any(target.status.failure for target in result.targets):
@@ -152,7 +152,7 @@ def _choose_exit_code(result: SingleRunResult) -> int:
         states.add(TargetState.BLOCKED)
     rejected = result.management_key_rejected
     is_incomplete = result.listing_error is not None or bool(result.pending_rotations)
-    failed = result.interrupted or (is_incomplete and not rejected)
+    failed = result.interrupted or result.sync_failed or (is_incomplete and not rejected)
     code = exit_codes.from_states(states, key_rejected=rejected, failed=failed)
     return exit_codes.ATTENTION if result.warnings and code == exit_codes.DONE else code
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -11,7 +11,9 @@ from rotator.core.customers.group import Group
 from rotator.core.customers.roster import Roster, SyncResult
 from rotator.core.customers.settings import Customer, is_valid_customer_id
 from rotator.core.formatting import format_names, quote_untrusted
+from rotator.core.target import AccessState
 from rotator.ports import SecretMetadata
+from rotator.redaction import mask_keys
 
 _MAX_IDS_IN_MESSAGE = 5
 _NEARLY_FULL_CUSTOMER_COUNT = 8000
@@ -68,6 +70,19 @@ class CustomerList:
     def roster(self) -> Roster:
         """The roster that the sync produced."""
         return self.sync_result.roster
+
+    def select_active(self, stored: Roster) -> CustomerList:
+        """Return only the customers who are active both here and in `stored`, as they are stored."""
+        unconfirmed = {*self.sync_result.missing, *self.sync_result.deferred_stops}
+        active = {
+            name: customer
+            for name, customer in stored.customers.items()
+            if name not in unconfirmed
+            and customer.access is AccessState.ACTIVE
+            and self.roster.customers[name].access is AccessState.ACTIVE
+        }
+        # Version 0 is never current, so that the next sync reads the list again.
+        return replace(self, version=0, sync_result=SyncResult(Roster(active)))
 
     def is_current(self, metadata: SecretMetadata) -> bool:
         """Return whether this result is still valid, given the list's current metadata.
@@ -155,7 +170,9 @@ class CustomerList:
                 "its last good settings stay in force" if is_known else "it gets no key yet"
             )
             display_id = (
-                customer_id if is_valid_customer_id(customer_id) else quote_untrusted(customer_id)
+                customer_id
+                if is_valid_customer_id(mask_keys(customer_id))
+                else quote_untrusted(customer_id)
             )
             yield RosterWarning(f"mistake {display_id}", f"{display_id}: {error}; {consequence}")
         if len(result.errors) > _MAX_IDS_IN_MESSAGE:

@@ -37,15 +37,20 @@ class CustomerRegistry:
     modified, so each read sees a complete value, although two reads may see different ones.
     """
 
-    def __init__(self, groups: Iterable[Group] = (), *, writable: bool = False) -> None:
+    def __init__(
+        self, groups: Iterable[Group] = (), *, writable: bool = False, handles_leak: bool = False
+    ) -> None:
         """Create a registry that has no customers until the first `sync`.
 
         Args:
             writable: whether a sync writes the rosters. Otherwise it only computes what a writing
                 process would accept.
+            handles_leak: whether active customers get targets even if their roster cannot be written.
         """
         self._groups = tuple(groups)
         self._writable = writable
+        self.handles_leak = handles_leak
+        self._partial: frozenset[tuple[str, str]] = frozenset()
         self._lock = threading.Lock()
         self._lists: dict[tuple[str, str], CustomerList] = {}
         self._errors: dict[tuple[str, str], str] = {}
@@ -87,26 +92,31 @@ class CustomerRegistry:
             AuditUnavailableError: the audit trail cannot be written.
         """
         with self._lock:
-            self._sync_groups(context, self._groups, paths)
+            if write_error := self._sync_groups(context, self._groups, paths):
+                raise write_error
             changed, self._changed = self._changed, False
             return changed
 
     def _sync_groups(
         self, context: Context, groups: Iterable[Group], paths: Collection[str] | None = None
-    ) -> None:
+    ) -> ServiceError | None:
         """Update the cache for each outdated list of these groups. The caller holds `_lock`.
 
         A writable registry also writes the rosters. Any difference sets `_changed`.
+        With `handles_leak`, a failed write is returned, and only active customers are cached.
 
         Raises:
             ServiceError: the first error, after all lists have been tried.
         """
         first_error: ServiceError | None = None
+        write_error: ServiceError | None = None
+        reads: list[tuple[CustomerList, Roster]] = []
         for group in groups:
             for path in group.members:
                 if paths is not None and path not in paths:
                     continue
                 cached = self._lists.get((group.name, path))
+                reads.clear()
                 try:
                     if cached is not None and cached.is_current(context.secrets.metadata(path)):
                         current = cached
@@ -114,11 +124,23 @@ class CustomerRegistry:
                         # After a start or a reload, the configuration may change the roster, for
                         # example with a plan's new limit. Other processes must learn of that.
                         is_new = cached is None or not cached.version
-                        current = sync_customer_list(context, group, path, notify_processes=is_new)
+                        current = sync_customer_list(
+                            context,
+                            group,
+                            path,
+                            notify_processes=is_new,
+                            on_read=lambda *read: reads.append(read),
+                        )
                     else:
                         current = read_customer_list(context, group, path)
                 except ServiceError as error:
-                    first_error = first_error or error
+                    if self.handles_leak and reads:
+                        write_error = error
+                        active = CustomerList.select_active(*reads[-1])
+                        self._partial |= {(group.name, path)}
+                        self._lists = {**self._lists, (group.name, path): active}
+                    else:
+                        first_error = first_error or error
                     if not error.already_logged:  # as an outage of the whole store
                         self._record_error(group, path, str(error))
                     continue
@@ -131,6 +153,7 @@ class CustomerRegistry:
                     self._changed = True
         if first_error is not None:
             raise first_error
+        return write_error
 
     def _record_error(self, group: Group, path: str, error: str) -> None:
         """Record why a list could not be synced, or "" after a success. The caller holds `_lock`."""
@@ -141,7 +164,7 @@ class CustomerRegistry:
     def is_fully_loaded(self) -> bool:
         """Return whether every configured customer list has been read at least once."""
         configured = {(group.name, path) for group in self._groups for path in group.members}
-        return configured <= self._lists.keys()
+        return configured <= self._lists.keys() - self._partial
 
     def customer_lists(self) -> tuple[CustomerList, ...]:
         """Return the cached customer lists, in the order of the configuration."""
@@ -289,10 +312,12 @@ class CustomerRegistry:
             return target
         # Leave `_changed` set, so that the next `sync` still reports what is found here.
         with self._lock:
-            self._sync_groups(context, groups_sharing_field(self._groups, group))
+            write_error = self._sync_groups(context, groups_sharing_field(self._groups, group))
         is_known = (
             find_customer_list(self._lists_for_group(group.name), customer.customer_id) is not None
         )
+        if write_error and not is_known:  # the customer may have been suspended meanwhile
+            raise write_error
         return self._build_target(group, customer.customer_id) if is_known else target
 
     def _lists_for_group(self, group_name: str) -> tuple[CustomerList, ...]:

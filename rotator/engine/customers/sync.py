@@ -5,7 +5,7 @@ Other processes write concurrently, so a sync starts again from a fresh read aft
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, TypedDict, Unpack
@@ -75,6 +75,7 @@ def sync_customer_list(
     *,
     notify_processes: bool = False,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
+    on_read: Callable[[CustomerList, Roster], None] = lambda *_: None,
     **options: Unpack[SyncOptions],
 ) -> CustomerList:
     """Read a customer list, write the accepted changes to its roster, and return the result.
@@ -93,6 +94,7 @@ def sync_customer_list(
             keep restoring the old limits.
         settings: changes that the caller is about to write to the list, by customer id. The roster
             gets them now.
+        on_read: receives the evaluated list and the stored roster, before each attempt to write.
         options: passed on to `sync_roster`.
 
     Raises:
@@ -108,6 +110,7 @@ def sync_customer_list(
         customer_list = _evaluate_customer_list(
             context, group, path, stored_roster, stale_write, settings=settings, **options
         )
+        on_read(customer_list, stored_roster)
         try:
             if not customer_list.version:
                 context.secrets.write(path, SecretFields({}), 0)

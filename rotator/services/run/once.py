@@ -79,6 +79,7 @@ class SingleRunResult:
         pending_rotations: the targets whose forced rotation has failed or would have to wait.
         can_work: whether the run has shown that rotator can do its job.
         key_rule: what the rule for unmanaged keys did.
+        sync_failed: whether customers were skipped, because their list could not be synced.
     """
 
     targets: tuple[ReconciledTarget, ...]
@@ -90,6 +91,7 @@ class SingleRunResult:
     pending_rotations: tuple[str, ...]
     can_work: bool
     key_rule: RuleReport = field(default_factory=RuleReport, kw_only=True)
+    sync_failed: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +168,7 @@ def _reconcile_and_notify(
     """
     config = runtime.config
     context, targets = runtime.load_targets(context, caller.warn)
+    sync_failed = not runtime.customers.is_fully_loaded()
     roster_warnings = runtime.customers.warnings()
     run = run_once(context, targets, config.daemon.workers, forced_by)
     # These polls only feed alerts, so a failure must not hide the result of the run.
@@ -228,6 +231,7 @@ def _reconcile_and_notify(
         ),
         warnings=(*roster_warnings, *(problem.text for problem in account.select(View.RUN))),
         key_rule=key_rule or RuleReport(),
+        sync_failed=sync_failed,
         listing_error=run.listing_failed,
         interrupted=run.stopped,
         management_key_rejected=is_key_rejected,
