@@ -14,6 +14,7 @@ import signal
 import subprocess
 import termios
 import threading
+from base64 import b64encode
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -36,7 +37,7 @@ from rotator.network.sanitize import MAX_MESSAGE_CHARS, sanitize_message
 from rotator.network.tls import create_tls_context
 from rotator.network.urls import parse_host_and_port
 from rotator.ports import Clock
-from rotator.secret import Secret
+from rotator.secret import MASK, Secret
 
 SIGNATURE_HEADER = "X-Rotator-Signature"
 """The webhook header that contains ``sha256=`` and the hex HMAC of the body."""
@@ -45,6 +46,8 @@ _MAX_OUTPUT_BYTES = 64 * 1024
 """How much of the end of a command's output is kept. Its last lines explain a failure."""
 
 _MAX_REPORTED_LINES = 3
+
+_MIN_KEY_FRAGMENT_CHARS = 8
 
 _TERMINAL_ESCAPE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
@@ -172,13 +175,30 @@ def _find_program_name(command: tuple[str, ...]) -> str:
     return first_word[1] if first_word else command[0]
 
 
+def _mask_encoded(text: str, secret: str) -> str:
+    """Mask a secret and its base64 forms, even if they are wrapped or cut off."""
+    forms = [secret]
+    for offset in range(3):
+        data = bytes(offset) + secret.encode()
+        # Leave out the characters that also depend on the bytes around the secret.
+        forms.append(b64encode(data).decode()[(offset * 4 + 2) // 3 : len(data) * 4 // 3])
+    for form in forms:
+        text = re.sub(r"(?:\s|\\+[nr])*".join(map(re.escape, form)), MASK, text)
+    size = _MIN_KEY_FRAGMENT_CHARS
+    parts = {form[start : start + size] for form in forms for start in range(len(form) - size + 1)}
+    word = re.compile(f"[A-Za-z0-9+/]{{{size},}}")
+    return word.sub(lambda run: MASK if any(part in run[0] for part in parts) else run[0], text)
+
+
 def _summarize_output(output: bytes, key: Secret | None) -> str:
     """Return as many of a command's last lines as fit into one message, without credentials."""
     text = _TERMINAL_ESCAPE.sub("", output.decode(errors="replace"))
     # The key's random part is masked too, in case the command prints it without the prefix.
     secrets = () if key is None else (key.reveal(), key.reveal().rpartition("-")[2])
+    for secret in secrets:
+        text = _mask_encoded(text, secret)
     last_lines = [line for line in text.splitlines() if line.strip()][-_MAX_REPORTED_LINES:]
-    lines = list(filter(None, (sanitize_message(line, *secrets) for line in last_lines)))
+    lines = list(filter(None, (sanitize_message(line) for line in last_lines)))
     while len(lines) > 1 and len(" | ".join(lines)) > MAX_MESSAGE_CHARS:
         del lines[0]
     return " | ".join(lines)

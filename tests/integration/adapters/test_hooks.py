@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import hmac
 import json
@@ -251,3 +252,26 @@ def test_a_command_is_found_in_its_own_path_and_a_missing_directory_is_named(tmp
     restart.run(FACTS)
     with pytest.raises(TransientError, match=r"cannot run in .*gone"):
         replace(restart, directory=tmp_path / "gone").run(FACTS)
+
+
+@pytest.mark.parametrize("prefix", ["", "K=", "KEY="])
+@pytest.mark.parametrize(
+    "encode",
+    [
+        "base64 -w0",
+        "base64",
+        "base64 -w7 | sed 's/^/  /'",
+        r"base64 -w7 | sed 's/$/\\n/' | tr -d '\n'",
+        "base64 -w60 | sed 's/^/> /'",
+        "base64 -w0 | cut -c30-90",
+        "cut -d- -f4 | base64",
+    ],
+)
+def test_a_pushed_key_is_masked_in_base64(prefix: str, encode: str) -> None:
+    key = Secret(f"sk-or-v1-{hashlib.sha256(b'key').hexdigest()}")
+    script = f"{{ printf '{prefix}'; cat; }} | {encode}; echo ' forbidden'; exit 1"
+    with pytest.raises(TransientError, match=r"\*\*\*.*forbidden") as failure:
+        replace(hook("sh", "-c", script), push=True).run(FACTS, key)
+    for offset in range(3):
+        encoded = base64.b64encode(key.reveal()[9 + offset :].encode()).decode()
+        assert not any(encoded[start : start + 6] in str(failure.value) for start in range(76))
