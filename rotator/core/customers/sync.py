@@ -47,6 +47,7 @@ from rotator.core.formatting import format_exact_money
 from rotator.core.keys.model import EMPTY_MAPPING, MAX_LIMIT_USD
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import NEVER_RESETS, STOPPED_STATES, AccessState
+from rotator.redaction import mask_keys
 
 _DAY = timedelta(days=1)
 RAISE_MAX_LIMIT_HINT = "to allow more, raise max_limit in rotator's configuration"
@@ -435,6 +436,9 @@ def _apply_settings(
         InvalidSettingError: the id or the entry is invalid.
     """
     settings = _parse_entry(name, entry)
+    # An id appears in paths and key names. An existing customer must stay manageable, however.
+    if previous is None and mask_keys(name) != name:
+        raise InvalidSettingError("the id looks like an OpenRouter key; use a customer number")
     customer = previous or Customer(AccessState.ACTIVE, now, limit_reset=INHERIT_RESET)
     specified = {setting: value for setting, value in settings.items() if value is not None}
     schedules = {
