@@ -6,7 +6,7 @@ import click
 
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import pass_session
-from rotator.cli.output import echo, print_json
+from rotator.cli.output import echo, print_json, warn
 from rotator.services.generate.vault_policy import VaultPolicyRequest, generate_vault_policy
 
 
@@ -60,7 +60,14 @@ def vault_policy(
     request = VaultPolicyRequest(
         read_only=read_only, mounts=mounts, sign_up_group=sign_up, uninstall=uninstall
     )
-    policy = generate_vault_policy(session.load_config(), request)
+    config = session.load_config()
+    policy = generate_vault_policy(config, request)
+    if read_only and sign_up is None and config.openrouter.management_key.vault is not None:
+        warn(
+            "a token with this policy can read the management key, and so can do whatever that key "
+            "can. For monitoring, put a second, read-only management key into a separate secret, "
+            "name it in the monitor's own configuration, and print the policy from that file"
+        )
     if as_json:
         print_json(policy.to_json())
         return

@@ -380,3 +380,12 @@ allowances = { vault = "secret/ops/allowances#value" }
     for name in ("hook", "notify", "allowances"):
         assert rules.get(f"secret/data/ops/{name}") == '"read"'
     assert "secret/data/ops/" not in stand.call("vault-policy", "--read-only").stdout
+
+
+def test_a_read_only_policy_warns_if_it_grants_the_management_key(stand: Stand) -> None:
+    assert not stand.call("vault-policy", "--read-only").stderr
+    stand.write(management_key='{ vault = "secret/root#key" }')
+    assert not stand.call("vault-policy").stderr
+    result = stand.call("vault-policy", "--read-only")
+    assert "secret/data/root" in result.stdout
+    assert "second, read-only management key" in " ".join(result.stderr.split())
