@@ -45,7 +45,7 @@ from rotator.services.common.config_file import (
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.common.management_key import hash_management_key, list_exposure_warnings
-from rotator.services.common.policy_lines import list_read_lines
+from rotator.services.common.policy_lines import list_nested_mounts, list_read_lines
 from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 
@@ -60,6 +60,7 @@ class _Findings:
     ledgers: Mapping[str, Ledger | None]
     usage: UsageSnapshot | None
     management_key_hash: str
+    mounts: tuple[str, ...]
 
 
 _ACCESS_ERRORS = (RejectedError, UnauthorizedError, UnreadableSecretError)
@@ -98,6 +99,7 @@ def add_vault_secrets(
         plan, result, findings.ledgers, findings.keys, findings.installation, usage=findings.usage
     )
     plan = replace(plan, targets=tuple(_add_first_rotations(plan, result, findings.ledgers)))
+    plan = replace(plan, mounts=findings.mounts)
     if not plan.has_work:
         for warning in plan.warnings:
             caller.warn(warning)
@@ -230,8 +232,9 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
         with suppress(RejectedError):  # The preview then says that spending may be missing.
             _, usage = read_stored_usage(runtime.ledgers)
         installation = read_installation(runtime.ledgers)
+        mounts = list_nested_mounts(runtime, paths)
         return _Findings(
-            locations, keys, installation, ledgers, usage, hash_management_key(runtime)
+            locations, keys, installation, ledgers, usage, hash_management_key(runtime), mounts
         )
 
 

@@ -38,6 +38,17 @@ def list_read_lines(runtime: Runtime, paths: Iterable[str]) -> list[str]:
     return [VaultPolicyRule(path.data, READ_CAPABILITIES, ()).to_hcl() for path in locations]
 
 
+def list_nested_mounts(runtime: Runtime, paths: Iterable[str]) -> tuple[str, ...]:
+    """Return the mounts with a slash that contain these secrets, the state or a target's secret."""
+    vault = runtime.require_vault()
+    state = f"{runtime.config.backend.state}/{WRITE_COUNT_DOCUMENT}"
+    mounts = {vault.locate(path).mount for path in (*paths, state)}
+    for target in runtime.config.targets:  # an earlier `add` may not be in the policy yet
+        with suppress(RejectedError):
+            mounts.add(vault.locate(target.secret.path).mount)
+    return tuple(sorted(mount for mount in mounts if "/" in mount))
+
+
 def find_missing_policy_lines(
     runtime: Runtime, name: str, secret: SecretRef | None
 ) -> tuple[str, ...]:

@@ -38,7 +38,11 @@ _HEADINGS = {
     TargetOrigin.CONFIGURATION: "Existing target {}",
 }
 
-_WRITE_POLICY = "printf '%s\\n' \"$policy\" | vault policy write rotator -"
+_WRITE_POLICY = (
+    # Vault would accept the lines after a JSON document, and ignore them.
+    "case $policy in '{'*) echo 'cannot append to a JSON policy: merge the new paths manually' >&2; "
+    "false;; *) printf '%s\\n' \"$policy\" | vault policy write rotator -;; esac"
+)
 """Not one pipeline, which would write half a policy if one of its sources failed."""
 
 _DAEMON_RESTORES_LIMIT = (
@@ -81,8 +85,12 @@ def print_vault_preview(plan: AddPlan) -> None:
     if plan.manual_edit and any(target.origin is TargetOrigin.NEW for target in plan.targets):
         warn(
             "after you make the edit and before you apply it, append the output of `rotator "
-            "--config EDITED_FILE vault-policy` to rotator's policy in Vault"
+            f"--config EDITED_FILE {_format_subcommand(plan)}` to rotator's policy in Vault"
         )
+
+
+def _format_subcommand(plan: AddPlan) -> str:
+    return "vault-policy" + "".join(f" --mount {shlex.quote(mount)}" for mount in plan.mounts)
 
 
 def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]) -> None:
@@ -93,7 +101,7 @@ def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]
     command = shlex.join(rotator)
     policy = (
         "Append the new paths to rotator's policy in Vault, which is named `rotator` here:",
-        f"policy=$(vault policy read rotator && {command} vault-policy) && {_WRITE_POLICY}",
+        f"policy=$(vault policy read rotator && {command} {_format_subcommand(plan)}) && {_WRITE_POLICY}",
     )
     reload = (
         "If a daemon is running, send it SIGHUP. Preview what its next run will do:",

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
+import sys
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import hvac
 
+from tests.support.docs.guides import block_with
 from tests.support.scenarios.existing_keys import make_key, record_of
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import Stand
+from tests.support.stand import Stand, eventually
 
 
 def test_a_secret_that_the_policy_cannot_read_is_added_with_the_operator_s_login(
@@ -83,3 +89,50 @@ def test_add_and_check_warn_about_the_management_key_in_an_application_s_secret(
     assert warning not in stand.call("check").output
     assert stand.call("add", "secret/apps/shop", "--yes").exit_code == 0
     assert f"warn  management key: {warning}" in stand.call("check").output
+
+
+def test_the_printed_command_appends_with_the_mounts_and_refuses_a_json_policy(
+    stand: Stand, real_vault: VaultServer, vault_binary: Path, tmp_path: Path
+) -> None:
+    name = tmp_path.name
+    text = stand.write(vault=real_vault.address).read_text()
+    text = text.replace("secret/rotator", f"{name}/state/rotator")
+    stand.path.write_text(text.replace("secret/", f"{name}/old/"))
+    stand.environment["STAND_VAULT_TOKEN"] = real_vault.root_token
+    environment = {
+        "PATH": f"{vault_binary.parent}:{Path(sys.executable).parent}",
+        "HOME": str(tmp_path),
+        "VAULT_ADDR": real_vault.address,
+        "VAULT_TOKEN": real_vault.root_token,
+    }
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+
+    def append_to(policy: str) -> tuple[int, str]:
+        admin.sys.create_or_update_policy(name, policy)
+        script = re.sub("(read|write) rotator", rf"\1 {name}", command)
+        result = subprocess.run(["/bin/sh", "-c", script], env=environment, check=False)
+        return result.returncode, admin.sys.read_policy(name)["rules"]
+
+    def write_secret(mount: str) -> bool:
+        with suppress(hvac.exceptions.InvalidRequest):  # a new engine is briefly unavailable
+            admin.secrets.kv.v2.create_or_update_secret("shop", fields, mount_point=mount)
+            return True
+        return False
+
+    with closing(admin.adapter):
+        fields = {"KEY": stand.make_key()}
+        for mount in (f"{name}/state", f"{name}/old", f"{name}/new"):
+            admin.sys.enable_secrets_engine("kv-v2", mount)
+            eventually(partial(write_secret, mount), "the engine works")
+        added = stand.call("add", f"{name}/new/shop", "--yes")
+        (command,) = re.findall("policy=.*", added.stdout)
+        as_json = '\n {"path": {"kept": {"capabilities": ["read"]}}}'
+        assert append_to(as_json) == (1, as_json)
+        code, policy = append_to('path "kept" { capabilities = ["read"] }')
+        for mount in ("state", "old", "new"):
+            admin.sys.disable_secrets_engine(f"{name}/{mount}")
+    assert code == 0
+    for path in ("kept", "new/data/shop", "old/data/apps", "state/data/rotator/targets/shop"):
+        assert path in policy
+    for page in ("changes.md", "install-kubernetes.md"):
+        assert command.partition(") && ")[2] in block_with(page, "vault policy read")
