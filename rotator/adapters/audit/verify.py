@@ -134,13 +134,14 @@ def verify_audit_trail(
     chains = sorted(
         (chain for scan in scans for chain in scan.chains.values()), key=lambda chain: chain.since
     )
+    has_lost_start = False
     if chains:
         # Digests that the ledgers stored before the oldest event belong to files not given here.
         continues_older_file = chains[0].prev != GENESIS_DIGEST
         cutoff = chains[0].since + (_MAX_CLOCK_SKEW if continues_older_file else timedelta())
-        missing_heads -= {digest for digest, at in ledger_heads.items() if at < cutoff} - set(
-            expected_heads
-        )
+        older = {digest for digest, at in ledger_heads.items() if at < cutoff} - set(expected_heads)
+        has_lost_start = bool(older & missing_heads) and not continues_older_file
+        missing_heads -= older
     findings = [
         finding
         for scan in scans
@@ -151,6 +152,12 @@ def verify_audit_trail(
     findings += _check_intent_outcome_pairs(
         scans, {finding.kind for finding in findings}, recording=recording
     )
+    if has_lost_start:  # added only now, because it must not excuse an outcome without an intent
+        detail = (
+            "the ledgers have hashes of earlier lines, but this file continues no older file: "
+            "an earlier audit trail was lost, or you did not name its files"
+        )
+        findings.append(AuditFinding(chains[0].file, 0, AuditFindingKind.EARLIER, detail))
     newest = chains[-1].file if chains else ", ".join(scan.name for scan in scans)
     detail = "lines were cut off or changed, or a file is missing: no line has the digest"
     findings += [

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import gzip
 import json
+from datetime import timedelta
 
 import pytest
 
 from rotator.adapters.audit.format import ChainPosition, dump_canonical_json, hash_line, new_chain
+from tests.support.clock import shift_system_clock
 from tests.support.stand import CALM, DUE, Stand, eventually
 
 
@@ -244,3 +246,15 @@ def test_a_corrupt_compressed_audit_file_is_reported(stand: Stand, change: str) 
     result = stand.call("audit", "verify", str(file))
     assert result.exit_code == 2
     assert "cannot read" in result.output
+
+
+def test_a_trail_that_was_lost_whole_is_noted(stand: Stand, monkeypatch) -> None:
+    stand.call("run", "--once")
+    stand.call("rotate", "billing-api")
+    assert not stand.document("audit", "verify", "--ledgers")["notes"]
+    stand.audit.unlink()
+    stand.times.shift += timedelta(minutes=1)
+    shift_system_clock(stand.times.shift, monkeypatch.setattr)
+    stand.call("run", "--once")
+    (note,) = stand.document("audit", "verify", "--ledgers")["notes"]
+    assert note["kind"] == "earlier"
