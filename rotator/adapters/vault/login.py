@@ -21,6 +21,8 @@ from rotator.core.scheduling.durations import MAX_DURATION
 from rotator.errors import Problem, RejectedError, TransientError, UnauthorizedError
 from rotator.secret import Secret
 
+_HCP_HINT = 'HCP Vault also needs `namespace = "admin"` in [vault]'
+
 
 @dataclass(frozen=True, slots=True)
 class TokenGrant:
@@ -118,7 +120,7 @@ class AppRoleLogin:
                 raise
             lockout_hint = "Vault may have locked the role after failed logins"
             detail = error.detail
-            advice = f"wait 15 minutes, or correct vault.auth.mount: {lockout_hint}"
+            advice = f"wait 15 minutes, or correct vault.auth.mount: {lockout_hint}. {_HCP_HINT}"
         raise UnauthorizedError(SERVICE, "log in by approle", detail, advice, status=403)
 
 
@@ -279,6 +281,8 @@ def request_token(
             auth.get("renewable") is True,
             max_uses=auth.get("num_uses") or 0,
         )
+    if advice and rejection.status == 403:
+        advice = f"{advice}. {_HCP_HINT}"
     if "CIDR" in rejection.detail:
         advice = "allow this address in the role's `secret_id_bound_cidrs` and `token_bound_cidrs`"
     detail = rejection.detail.removesuffix(": %!w(<nil>)")  # a formatting bug in Vault

@@ -28,15 +28,21 @@ def check_restored_limit(snapshot: Snapshot, action: SetKeyLimit) -> Finding | N
     if could_spend == _allows_spending(action.limit, key):
         return None
     is_served = snapshot.ledger.find_retiring_key(key.hash) is None
-    limit = f"{'the served' if is_served else 'an old'} key's limit from {_format(before)}"
+    limit = f"{'the served' if is_served else 'an old'} key's limit"
+    change = f"lowered {limit} from {_format(before)}"
+    if not could_spend:
+        change = f"raised {limit} from {_format(before)} to {_format(action.limit)}"
+    shown = budget.limit if could_spend else action.limit
+    if before.include_byok != shown.include_byok and _format(before) == _format(shown):
+        change = f"made {limit} {'include' if shown.include_byok else 'exclude'} BYOK spending"
     if could_spend:
         detail = (
-            f"rotator lowered {limit} to enforce the configured {_format(budget.limit)}, which is "
+            f"rotator {change} to enforce the configured {_format(budget.limit)}, which is "
             f"spent, so paid requests are rejected. {_CONSOLE_NOTE} {advise_higher_limit(snapshot)}"
         )
     else:
         detail = (
-            f"rotator raised {limit} to {_format(action.limit)} to match the configuration, so the "
+            f"rotator {change} to match the configuration, so the "
             f"key can spend again. {_CONSOLE_NOTE} To stop the key, "
             f"{_advise_stop(snapshot, is_served=is_served)}."
         )

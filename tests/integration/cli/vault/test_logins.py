@@ -17,6 +17,7 @@ import pytest
 
 from rotator.adapters.notify import Notifier
 from rotator.daemon.notifications import NotificationLoop
+from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from tests.integration.cli.leaked.harness import leaked, works
 from tests.support.clock import shift_system_clock
@@ -456,3 +457,13 @@ def test_the_advice_for_a_recreated_role_names_both_of_its_ids(role, real_vault,
     role.configure(real_vault, prefix)
     role.file.write_text(role.secret_id())
     assert role.stand.call("check").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "auth",
+    ['"approle", role_id = { env = "STAND_VAULT_TOKEN" }, secret_id', '"jwt", role = "r", jwt'],
+)
+def test_a_denied_login_names_the_namespace_of_hcp(stand: Stand, auth: str) -> None:
+    stand.path.write_text(stand.path.read_text().replace('"token", token', auth))
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/login", count=None, status=403))
+    assert 'namespace = "admin"' in " ".join(stand.call("status").output.split())

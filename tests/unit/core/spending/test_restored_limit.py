@@ -76,3 +76,14 @@ def test_a_reset_a_top_up_or_another_plan_is_no_incident():
 
 def test_a_limit_of_0_that_only_gets_another_period_is_no_incident():
     assert not describe(key(A, 25, 0, limit_reset="daily"))
+
+
+def test_a_change_of_only_the_byok_setting_is_named():
+    byok = SpendCounters(*[25.0] * 4)
+    settings = KeySettings(limit=20.0, limit_reset="monthly", include_byok_in_limit=False)
+    served = key(A, 0, byok=byok, include_byok_in_limit=True)
+    assert "limit exclude BYOK" in describe(served, settings=settings)
+    settings = KeySettings(limit=20.0, limit_reset="monthly", include_byok_in_limit=True)
+    ledger = RecordExpectedLimits({A: KeyLimit(20.0, "monthly", True)}).apply(TWO_KEYS)
+    detail = describe(key(A, 0, byok=byok), settings=settings, stored_ledger=ledger)
+    assert "limit include BYOK spending to enforce the configured $20/month" in detail
