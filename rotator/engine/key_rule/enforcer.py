@@ -235,8 +235,8 @@ class RuleEnforcer:
         identity = self._context.identity
         if is_borrowed(identity, None, key):
             # If this copy has disabled the key, as 0.13.0 could, nothing else would enable it again.
-            is_own_record = identity.copied_at is None or record.since > identity.copied_at
-            if not (is_own_record and record.state is KeyState.DISABLED):
+            # A record that came from the original is read as `IN_DOUBT`.
+            if record.state is not KeyState.DISABLED:
                 return None
             rule = KeyRule(keeps_limits=True)
         now = self._context.clock.now()

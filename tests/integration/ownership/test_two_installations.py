@@ -181,6 +181,7 @@ def rule_without_copy_of(copy):
     copy.edit('copy_of = "test"\n', "")
     copy.edit(r"\Z", RULE)
     del copy.keys["unmanaged"]  # Without `copy_of`, only the ledgers' records protect a key.
+    copy.account.spend(key_hash(copy.keys["unmarked"]), 100)
     copy.run("run --once")
 
 

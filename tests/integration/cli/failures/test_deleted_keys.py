@@ -11,7 +11,9 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.scenarios.delays import measured_profile
+from tests.support.stand import eventually
 
 BOTH_CAUSES = re.compile("recently deleted, or (it |they )?belongs? to another account")
 WAITING = "waiting up to"
@@ -136,7 +138,7 @@ def test_the_targets_own_old_keys_are_revoked_before_the_wait(stand, account, mo
 
 def test_a_failed_test_does_not_end_the_wait(stand, account, monkeypatch):
     serve(stand, "a", deleted="a")
-    fault = Fault(kind=FaultKind.ERROR, api="openrouter", path="*/key", count=6)
+    fault = Fault(kind=FaultKind.ERROR, api="openrouter", path="*/key", status=403)
     before_the_wait(monkeypatch, lambda: stand.sandbox.faults.add(fault))
     assert stand.call("rotate", "a").exit_code == 0
 
@@ -219,3 +221,16 @@ def test_leaked_does_not_say_that_a_key_works_which_was_just_disabled(stand, acc
     account.set_disabled(stand.served("a"), disabled=True)
     assert "The key is disabled, but" in COMMANDS["leaked"](stand, "a").stdout
     assert list_working(stand, "a") == "a"
+
+
+def test_a_daemon_keeps_reporting_a_missing_key_between_listings(stand):
+    stand.sandbox.account.deviations.revoked_key_lookup_lag_seconds = 3600
+    serve(stand, "a", deleted="a")
+    stand.write("a", daemon='watch = "1h"')
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        registry = daemon.state.registry
+        first = registry.report("a")
+        daemon._reconciler.enqueue("a")
+        eventually(lambda: registry.report("a") is not first, "another reconcile")
+        assert registry.report("a").status.is_key_missing

@@ -9,10 +9,12 @@ from unittest.mock import patch
 from rotator.core.model.account_problems import AccountReport
 from rotator.core.reasons import Reason
 from rotator.daemon.alerts import collect_alerts
+from rotator.engine.fleet.trackers import MissingKeyTracker
 from rotator.engine.observation.key_watch import poll_key_listing
 from rotator.engine.operations.hold import place_hold
 from tests.support.engine.harness import EngineHarness, operation, target
 from tests.support.engine.watcher import Watcher
+from tests.support.samples.builders import A, B, ledger, served, snapshot
 from tests.support.scenarios.delays import measured_profile
 
 
@@ -86,13 +88,11 @@ def test_a_key_that_stays_accepted_is_notified_after_two_minutes_and_tested_for_
 
 
 def test_the_deletion_of_a_replacement_has_its_own_five_minutes():
-    daemon = Daemon("a")
-    for _ in range(5):
-        daemon.revoke("a")
-        daemon.poll()
-        assert not daemon.alerts()
-        daemon.poll()
-        assert daemon.account.accepts(daemon.served("a"))
+    tracker = MissingKeyTracker()
+    for key_hash, now in ((A, 0.0), (B, 600.0)):
+        tested = snapshot(ledger(served=served(key_hash)), served_key_accepted=True)
+        tracker.record(tested, now)
+        assert tracker.needs_retest(tested)
 
 
 def test_missing_keys_count_toward_max_dead_and_are_in_the_first_advised_command():
