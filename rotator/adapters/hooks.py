@@ -195,7 +195,7 @@ def _summarize_output(output: bytes, key: Secret | None) -> str:
     text = _TERMINAL_ESCAPE.sub("", output.decode(errors="replace"))
     # The key's random part is masked too, in case the command prints it without the prefix.
     secrets = () if key is None else (key.reveal(), key.reveal().rpartition("-")[2])
-    for secret in secrets:
+    for secret in filter(None, secrets):
         text = _mask_encoded(text, secret)
     last_lines = [line for line in text.splitlines() if line.strip()][-_MAX_REPORTED_LINES:]
     lines = list(filter(None, (sanitize_message(line) for line in last_lines)))

@@ -81,10 +81,13 @@ def collect_alerts(
     warnings = {name: text for text, name in roster_warnings.items()}
     unreadable = {name: text for name, text in warnings.items() if name.endswith(UNREADABLE_SUFFIX)}
     roster_alerts = {name: text for name, text in warnings.items() if name not in unreadable}
+    # These only say which limit applies to a customer, so they must page nobody.
+    notices = (text for name, text in roster_alerts.items() if name.endswith((" idle", " cut")))
+    ranks = dict.fromkeys(notices, (AlertSeverity.NOTICE, 0.0))
     recovery = f"{capitalize_first(store_title)} is available again, and rotator has resumed work"
     return {
         f"{GLOBAL_SUBJECT_PREFIX}customers": AlertSet(
-            now, roster_alerts, legacy_names=roster_alerts
+            now, roster_alerts, legacy_names=roster_alerts, ranks=ranks
         ),
         # Under the subject above, a 0.10.0 replica would resolve these alerts at every heartbeat.
         f"{GLOBAL_SUBJECT_PREFIX}unreadable customers": AlertSet(now, unreadable),

@@ -123,6 +123,7 @@ class SyncResult:
         over_max_limit: the ids in `errors` whose lifetime limit exceeds `max_limit`, unless they
             have spent more than the sync knew.
         error_subjects: by customer id, the settings that each validation error is about.
+        deactivations: the ids whom the list newly suspends or ends, even if that is deferred.
     """
 
     roster: Roster
@@ -132,6 +133,7 @@ class SyncResult:
     overridden_by_plan: tuple[str, ...] = ()
     over_max_limit: tuple[str, ...] = ()
     error_subjects: Mapping[str, ErrorSubject] = field(default_factory=dict)
+    deactivations: tuple[str, ...] = ()
 
 
 def fit_to_size_limit(

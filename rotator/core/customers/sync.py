@@ -155,6 +155,7 @@ def sync_roster(
         tuple(overridden),
         tuple(over_max_limit),
         error_subjects,
+        tuple(deactivations),
     )
 
 
@@ -438,7 +439,9 @@ def _apply_settings(
     settings = _parse_entry(name, entry)
     # An id appears in paths and key names. An existing customer must stay manageable, however.
     if previous is None and mask_keys(name) != name:
-        raise InvalidSettingError("the id looks like an OpenRouter key; use a customer number")
+        raise InvalidSettingError(
+            "the id looks like an OpenRouter key: remove the entry, and use another id"
+        )
     customer = previous or Customer(AccessState.ACTIVE, now, limit_reset=INHERIT_RESET)
     specified = {setting: value for setting, value in settings.items() if value is not None}
     schedules = {

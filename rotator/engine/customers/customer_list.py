@@ -73,7 +73,7 @@ class CustomerList:
 
     def select_active(self, stored: Roster) -> CustomerList:
         """Return only the customers who are active both here and in `stored`, as they are stored."""
-        unconfirmed = {*self.sync_result.missing, *self.sync_result.deferred_stops}
+        unconfirmed = {*self.sync_result.missing, *self.sync_result.deactivations}
         active = {
             name: customer
             for name, customer in stored.customers.items()

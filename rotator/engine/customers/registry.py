@@ -163,8 +163,16 @@ class CustomerRegistry:
 
     def is_fully_loaded(self) -> bool:
         """Return whether every configured customer list has been read at least once."""
-        configured = {(group.name, path) for group in self._groups for path in group.members}
-        return configured <= self._lists.keys() - self._partial
+        return not self.list_unloaded_groups()
+
+    def list_unloaded_groups(self) -> list[str]:
+        """Return the groups of which some customers may have no target, because a sync failed."""
+        loaded = self._lists.keys() - self._partial
+        return [
+            group.name
+            for group in self._groups
+            if any((group.name, path) not in loaded for path in group.members)
+        ]
 
     def customer_lists(self) -> tuple[CustomerList, ...]:
         """Return the cached customer lists, in the order of the configuration."""

@@ -80,7 +80,7 @@ _FORMER_KEYS_WARNING = (
 
 _INCOMPLETE_CONFIG_WARNING = (
     "targets that were left out may still use an old key, which is now disabled: "
-    "fix the configuration, then run `rotator status`"
+    "fix the errors above, then run `rotator status`"
 )
 
 

@@ -27,6 +27,7 @@ from rotator.services.common.emergency_deliveries import EmergencyDeliveries
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.common.missing_keys import await_rejection
 from rotator.services.common.selection import (
+    UNLOADED_GROUP,
     describe_unserved_customers,
     resolve_targets,
     validate_target_names,
@@ -128,6 +129,10 @@ def run_operations(
             latest = {outcome.name: outcome for outcome in (*results.outcomes, *retried.outcomes)}
             results = replace(retried, outcomes=tuple(latest.values()))
         if emergency:
+            for group in runtime.customers.list_unloaded_groups() if names is None else ():
+                skipped = Outcome(group, ResultCode.FAILED, detail=UNLOADED_GROUP)
+                on_outcome(skipped)
+                results = replace(results, outcomes=(*results.outcomes, skipped))
             warn_about_unaccounted_keys(runtime, context, caller)
             if mode is Mode.ROTATE:
                 searched = config.targets if names is None else targets

@@ -15,6 +15,11 @@ from rotator.engine.customers.customer_list import CustomerList
 from rotator.services.common.errors import InvalidRequestError
 from rotator.wiring import Runtime
 
+UNLOADED_GROUP = (
+    "customers were skipped, because their group could not be loaded: fix the error above. To stop "
+    "a key now, run `rotator leaked` or `rotator customer suspend`"
+)
+
 _MAX_LISTED_TARGETS = 10
 """The most target names that an error message lists."""
 
@@ -113,12 +118,18 @@ def _suggest_add_command(customer_list: CustomerList, customer: str) -> str:
 def describe_unserved_customers(runtime: Runtime) -> dict[str, str]:
     """Return, by target name, why a customer in a customer list has no target of that name.
 
-    Either the customer's settings are invalid, or a sibling group serves the customer's key.
+    Either the customer's settings are invalid, or a sibling group serves the customer's key. The
+    entry ``GROUP/`` is about every customer without a target in a group that could not be loaded.
     """
-    return describe_invalid_customers(runtime) | {
-        name: f"the customer's key is served as {sibling}: use that name instead"
-        for name, sibling in runtime.customers.served_by_siblings().items()
-    }
+    unloaded = {f"{group}/": UNLOADED_GROUP for group in runtime.customers.list_unloaded_groups()}
+    return (
+        unloaded
+        | describe_invalid_customers(runtime)
+        | {
+            name: f"the customer's key is served as {sibling}: use that name instead"
+            for name, sibling in runtime.customers.served_by_siblings().items()
+        }
+    )
 
 
 def resolve_targets(
@@ -146,6 +157,9 @@ def resolve_targets(
         if unserved_reasons and name in unserved_reasons:
             raise InvalidRequestError(unserved_reasons[name])
         if name not in known:
+            # A suggestion could make the operator revoke another customer's key.
+            if reason := (unserved_reasons or {}).get(f"{name.partition('/')[0]}/"):
+                raise InvalidRequestError(f"{name}: {reason}")
             hint = suggestion = format_suggestion(name, known)
             if not suggestion and known:
                 listed = ", ".join(known) if len(known) <= _MAX_LISTED_TARGETS else ""

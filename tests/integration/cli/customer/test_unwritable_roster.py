@@ -101,3 +101,21 @@ def test_a_leaked_key_is_replaced_although_the_policy_denies_the_roster(
     assert result.returncode == 0, result.stderr
     assert "permission denied" in result.stderr
     assert sorted(key["disabled"] for key in stand.issued().values()) == [False, True, True]
+
+
+def test_an_emergency_that_skips_a_customer_fails_and_suggests_no_other_customer(stand):
+    refuse_roster(stand, a=None, b=None)
+    patch(stand, b=SUSPENDED)
+    for subject, code in (("--all", 1), ("customers/b", 2)):
+        result = stand.call("rotate", subject, "--compromised", "--yes")
+        assert result.exit_code == code
+        assert "`rotator customer suspend`" in result.stderr
+        assert "did you mean" not in result.stderr
+
+
+def test_a_customer_whose_lower_limit_is_deferred_is_still_active(stand):
+    refuse_roster(stand, **dict.fromkeys("abcd"))
+    patch(stand, **{name: {"limit": 0.5} for name in "abcd"})
+    old = key_of(stand, "a")["hash"]
+    run(stand, "rotate", "customers/a", "--compromised", "--yes")
+    assert stand.issued()[old]["disabled"]

@@ -11,7 +11,7 @@ from rotator.adapters.notify import Notifier, send_to_url
 from rotator.core.model.alerts import AlertSet, AlertSeverity, NotificationType
 from rotator.secret import Secret
 from tests.support.samples.builders import NOW
-from tests.support.scenarios.customers import GROUP, key_of, patch, spend
+from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch, spend
 
 OPSGENIE = "opsgenie://example-key/"
 PAGERDUTY = "pagerduty://integration@example-key"
@@ -103,3 +103,13 @@ def test_a_run_pages_by_its_most_severe_new_alert(stand, sent):
     account.set_disabled(stand.served(), disabled=True)
     spend(stand, "gamma", 11)
     assert run() == {"critical"}
+
+
+def test_a_customers_limit_that_a_plan_overrides_pages_nobody(stand, sent):
+    stand.write([], more=GROUP + NOTIFY)
+    patch(stand, acme={"limit": 7})
+    stand.call("run", "--once", NOTIFY_URL=PAGERDUTY)
+    stand.write([], more=GROUP + PLANS + NOTIFY)
+    patch(stand, acme={"plan": "free"})
+    stand.call("run", "--once", NOTIFY_URL=PAGERDUTY)
+    assert {json.loads(request.body)["payload"]["severity"] for request in sent} == {"info"}
