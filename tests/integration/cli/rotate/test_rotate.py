@@ -347,10 +347,12 @@ def test_the_daemon_logs_a_key_that_a_command_published(
 ) -> None:
     """Operators read the daemon's log to learn what happened overnight."""
     caplog.set_level("INFO")
-    stand.write(daemon='watch = "1s"')
+    # A poll during the command would meet its claim, or lose the line, because it silences the log.
+    stand.write(daemon='watch = "1h"')
     with running(stand) as daemon:
         wait_until_reconciled(daemon, "billing-api")
         assert stand.call("rotate", "billing-api").exit_code == 0
+        daemon._secret_watch._poll_secrets()
         expected = (
             f"target billing-api: now serves key {stand.served()[:12]}, published by a command"
         )
