@@ -34,6 +34,9 @@ LEDGERS = f"{FakeLedgers.prefix}targets/"
 KEPT_VERSIONS = 10
 """Vault's default. It applies only to the secret that `sync_dead_key` writes."""
 
+MAX_PUT_BACKS = 100
+"""Ends `undo_rotations`, which a revoked key would otherwise keep busy at every poll for days."""
+
 REWRITES = (0, 3, 12, 12)
 """How often `sync_dead_key` may repeat its unchanged value after a put-back."""
 
@@ -58,6 +61,7 @@ class VaultChanges:
         self._mount = self._configured_mount = FIRST_MOUNT
         self._writer: tuple[Target, float] | None = None
         self._writers_value: Any = None
+        self._put_backs = 0
         self._syncs_dead_key = self._is_revoked = False
         self._rng = random.Random(f"{sim.scenario.seed}/writer")
         self._hook_runs: dict[str, dict[tuple[str, str, datetime], datetime]] = {}
@@ -123,6 +127,10 @@ class VaultChanges:
             left = self._rng.choice(REWRITES) if rewrites_left is None else rewrites_left
             if left:
                 sim.scheduler.schedule(REWRITE_SECONDS, lambda: self._put_back(left - 1))
+        else:
+            self._put_backs += 1
+            if self._put_backs == MAX_PUT_BACKS:
+                self.stop_writer()
 
     def _revoke_copy(self, target: Target) -> None:
         """Report the writer's key as leaked, or delete it in the console."""
