@@ -42,6 +42,11 @@ fullnameOverride: ""
 # Additional labels of all objects and pods. They never enter a selector.
 commonLabels: {}
 
+# Annotations of the Deployment, or of the CronJob if schedule is set. Quote a number, or use --set-string:
+#   deploymentAnnotations:
+#     argocd.argoproj.io/sync-wave: "1"
+deploymentAnnotations: {}
+
 # Additional labels and annotations of the pods. The labels that select the pods cannot be changed.
 podLabels: {}
 podAnnotations: {}

@@ -5,6 +5,10 @@ metadata:
   name: {{ include "rotator.fullname" . }}
   labels:
     {{- include "rotator.labels" . | nindent 4 }}
+  {{- with .Values.deploymentAnnotations }}
+  annotations:
+    {{- include "rotator.strings" . | nindent 4 }}
+  {{- end }}
 spec:
   schedule: {{ .Values.schedule | quote }}
   concurrencyPolicy: Forbid

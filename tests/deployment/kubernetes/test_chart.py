@@ -58,13 +58,13 @@ def helm(config: Path, tmp_path: Path) -> Helm:
     """A function that runs helm with the chart, an image and the guide's configuration."""
 
     def call(
-        verb: str, *settings: str, check: bool = True, file: Path = config
+        verb: str, *settings: str, check: bool = True, file: Path = config, chart: Path = CHART
     ) -> subprocess.CompletedProcess[str]:
         given = [
             f"--set={setting}" for setting in ("image=registry.example.com/rotator:1", *settings)
         ]
         name = ["rotator"] if verb == "template" else []
-        words = [str(find_program("helm")), verb, *name, str(CHART), *given]
+        words = [str(find_program("helm")), verb, *name, str(chart), *given]
         file_option = "--values=" if file.suffix == ".yaml" else "--set-file=config="
         return run_program(["env", f"HOME={tmp_path}", *words, f"{file_option}{file}"], check=check)
 
@@ -171,6 +171,8 @@ def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Pa
     [
         (("image=",), "Name the image: --set image="),
         (("replica=2",), "replica"),
+        (("deploymentAnnotations=owner",), "deploymentAnnotations"),
+        (("deploymentAnnotations.example.com/owner=platform",), "deploymentAnnotations"),
         (("pod.hostNetwork=true",), "hostNetwork"),
         (("networkPolicy.ports={vault}",), "networkPolicy"),
     ],
@@ -331,6 +333,27 @@ def test_the_service_account_keeps_its_own_name_and_can_be_annotated(helm: Helm)
     account = only_manifest(documents, "ServiceAccount")["metadata"]
     assert (account["name"], account["annotations"]) == ("bound", {"audited": "true"})
     assert pod_template(documents)["spec"]["serviceAccountName"] == "bound"
+
+
+@pytest.mark.parametrize(
+    ("settings", "kind"), [(ALL_OBJECTS, "Deployment"), (VARIANTS["job"], "CronJob")]
+)
+def test_deployment_annotations_change_nothing_else(helm: Helm, settings, kind: str) -> None:
+    annotations = r"deploymentAnnotations.example\.com/owner=ops,deploymentAnnotations.audited=true"
+    documents = rendered(helm, *settings, annotations)
+    metadata = only_manifest(documents, kind)["metadata"]
+    assert metadata.pop("annotations") == {"example.com/owner": "ops", "audited": "true"}
+    assert documents == rendered(helm, *settings)
+
+
+@pytest.mark.parametrize("settings", [(), ("deploymentAnnotations.owner=platform",)])
+def test_deployment_annotations_work_with_reused_values(helm, released, tmp_path, settings) -> None:
+    """`helm upgrade --reuse-values` replaces the chart's defaults with the installed release's."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    shutil.copy(released("0.13.0") / "deploy/helm/values.yaml", chart)
+    documents = list(yaml.safe_load_all(helm("template", *settings, chart=chart).stdout))
+    metadata = only_manifest(documents, "Deployment")["metadata"]
+    assert metadata.get("annotations") == ({"owner": "platform"} if settings else None)
 
 
 def test_extra_volumes_are_mounted_beside_the_charts_own(helm: Helm) -> None:
