@@ -269,6 +269,13 @@ def test_a_writer_that_undoes_each_rotation_must_end_in_a_contested_target(monke
     assert "is not contested" in str(run_vault_change("undo_rotations", "", 1)[1])
 
 
+@pytest.mark.slow
+def test_an_emergency_ends_although_a_writer_undoes_each_rotation_within_seconds() -> None:
+    scenario = generate_scenario(1798791300920)
+    assert {"undo_rotations", "compromised"} <= {step.name for step in scenario.injections}
+    assert run_scenario(scenario)[1] is None
+
+
 def run_dead_key_writer():
     """Run a target with a restart hook, whose short grace period causes frequent reconciles."""
     scenario = pinned_scenario(PLAIN_SEED)

@@ -628,6 +628,11 @@ class Ledger:
         """Whether the served key has yet to be written to `files` and announced by the hooks."""
         return self.served is not None and self.announced not in (None, self.served.hash)
 
+    @property
+    def serves_put_back_key(self) -> bool:
+        """Whether the served key is an old key that another writer has put back."""
+        return bool(self.served and self.put_back and self.put_back.hash == self.served.hash)
+
     def find_deleted_key_spending(self, key_hash: str) -> SpendingReading | None:
         """Return the spending that was recorded when a key was deleted, or None."""
         return next((key.spending for key in self.deleted if key.hash == key_hash), None)

@@ -181,11 +181,8 @@ def _needs_lookup(snapshot: Snapshot, served: ServedKey) -> bool:
     """
     if snapshot.find_lookup(served.hash) is not None:
         # A key that was put back may have been deleted in the console since the last listing.
-        put_back = snapshot.ledger.put_back
-        is_put_back = put_back is not None and put_back.hash == served.hash
-        return (
-            is_put_back and served.hash not in snapshot.lookups and is_deliverable(snapshot, served)
-        )
+        may_be_deleted = snapshot.ledger.serves_put_back_key and served.hash not in snapshot.lookups
+        return may_be_deleted and is_deliverable(snapshot, served)
     if served.claimed_at is None:
         return True
     is_repeated = snapshot.ledger.failure is not None or not snapshot.ledger.is_delivery_pending

@@ -25,7 +25,8 @@ before one is removed.
 12. Deliver a newly served key: update the files and run the hooks (`delivery`).
 13. Handle an operator's rollback (`rollback`), adoption or delivery. Such a request stops here.
 14. Rotate if the served key is invalid, compromised or due (`rotation`).
-15. Look up, disable or delete a retiring key (`retirement`).
+15. Look up, disable or delete a retiring key (`retirement`). After a put-back, leaked old keys are
+    disabled before step 14.
 16. Clear a recorded failure that has nothing left to retry.
 17. Record a change of the policy's schedule, unless an earlier step's write has (`rotation`).
 18. Repair the served key's guardrail, policies and allowlist entries.
@@ -118,6 +119,7 @@ from rotator.core.rules.conditions import (
     check_key_served_twice,
     check_ledger_unusable,
     check_missing_attachments,
+    check_request_undone,
     check_rotation_backoff,
     check_target_held,
     compute_blocker_expiry,
@@ -406,7 +408,7 @@ def _plan_rotation_or_retirement(snapshot: Snapshot) -> Plan:
     """
     rotation = _plan_rotation(snapshot) if snapshot.target.is_configured else None
     if rotation is not None and (rotation.action is not None or rotation.needs):
-        return rotation
+        return _plan_revocation_before_repair(snapshot, rotation) or rotation
     blocker = None
     if rotation is not None and rotation.reason in _RETIREMENT_BLOCKING_REASONS:
         blocker = rotation.findings[0]
@@ -428,6 +430,20 @@ def _plan_rotation_or_retirement(snapshot: Snapshot) -> Plan:
         wake_at=min(wake_times, default=None),
     )
     return _plan_clear_failure(snapshot, combined)
+
+
+def _plan_revocation_before_repair(snapshot: Snapshot, repair: Plan) -> Plan | None:
+    """Plan to disable leaked old keys before a put-back is repaired, or return None.
+
+    A fast writer undoes every repair, so those keys would never get their turn. After a failure,
+    the repair comes first again, because the disable may be what keeps failing.
+    """
+    ledger = snapshot.ledger
+    has_leaked_key = any(key.compromised and key.disabled_at is None for key in ledger.retiring)
+    if not (ledger.serves_put_back_key and has_leaked_key) or ledger.failure is not None:
+        return None
+    revocation = plan_retirement(snapshot, blocker=Finding(repair.reason))
+    return revocation if revocation.action is not None or revocation.needs else None
 
 
 def _plan_clear_failure(snapshot: Snapshot, plan: Plan) -> Plan:
@@ -625,7 +641,7 @@ def _collect_standing_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
 def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None:
     """Return the finding that keeps a rotation for the given reason from starting, or None.
 
-    * Nothing blocks an emergency.
+    * Only a writer that keeps undoing the requested rotation blocks an emergency.
     * A key that several targets share blocks scheduled rotations and `rotate --all`, because each
       target's new key would get the whole limit. It does not block the replacement of a key that is
       invalid or about to expire.
@@ -635,6 +651,8 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
       a compromised key that still works or that rotator has not yet tried to disable.
     * A foreign value and backoff block only rotations that no operator requested.
     """
+    if undone := check_request_undone(snapshot):
+        return undone
     if reason in EMERGENCY_REASONS:
         return None
     held = check_target_held(snapshot)

@@ -404,7 +404,7 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
         yield Finding(Reason.WRONG_ACCOUNT, MISSING_KEY_ADVICE, served.hash)
     elif cause is not None:
         detail = f"To replace the served key now, run `rotator rotate {target.name}`."
-        if (put_back := snapshot.ledger.put_back) is not None and put_back.hash == served.hash:
+        if snapshot.ledger.serves_put_back_key:
             detail = f"It is an old key that was written back into {target.secret}. {detail}"
         yield Finding(cause, detail, served.hash)
 

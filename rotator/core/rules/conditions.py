@@ -149,6 +149,14 @@ def check_field_contested(snapshot: Snapshot) -> Finding | None:
     return Finding(Reason.CONTESTED, detail)
 
 
+def check_request_undone(snapshot: Snapshot) -> Finding | None:
+    """Return a finding if a request needs a third key, because another writer displaced two."""
+    if snapshot.request is None or snapshot.request.published_keys < 2:
+        return None
+    advice = f"Stop it from writing `{snapshot.target.secret}`, then repeat this command."
+    return Finding(Reason.CONTESTED, f"The writer has just undone two rotations. {advice}")
+
+
 def check_access_expired(ledger: Ledger, target: Target, earliest_now: datetime) -> Finding | None:
     """Return a finding if the served key has expired, and that may have been meant to end access.
 

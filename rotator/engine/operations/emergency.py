@@ -176,6 +176,8 @@ class _EmergencyRotation:
         """
         operation = self._operation
         if (ledger := ledger_if_rotated(report)) is None:
+            if report.ledger is not None:
+                self._rotated_ledger = None  # another writer may have undone the rotation
             if report.ledger is not None and report.ledger.is_suspended_or_ended():
                 return self._check_deactivated(report, report.ledger)
             # The command may have to wait for a missing key, which must not keep old keys working.
@@ -472,6 +474,9 @@ def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
         if not keys:
             return outcome
     warning = f"the leaked key was not disabled and may still work, {explanation}"
+    if outcome.reason is Reason.CONTESTED:
+        warning = "the leaked key is back in the secret, and may still work"
+        keys = keys[:1]  # The key that it displaced is new.
     return replace(outcome, detail=f"{warning}: {cause}. {format_forced_stop_advice(keys)}")
 
 

@@ -107,6 +107,8 @@ def check_blocked(
     for finding in plan.findings:
         if finding.reason is Reason.LEFT_BEHIND:
             continue  # concerns a former path of the target, and does not prevent a rotation
+        if finding.reason is Reason.CONTESTED and plan.action is not None:
+            continue  # the action was only postponed, and may be the disabling of a leaked key
         if finding.attention or finding.reason in SKIP_REASONS:
             is_skipped = finding.reason in SKIP_REASONS and (
                 request is None or not request.names_target
