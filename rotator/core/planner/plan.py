@@ -95,6 +95,7 @@ from rotator.core.planner.drift import (
     plan_reenable_served_key,
     plan_secret_drift,
 )
+from rotator.core.planner.findings import collect_standing_findings
 from rotator.core.planner.invariants import assert_invariants
 from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.planner.kv_refresh import add_kv_refresh
@@ -104,7 +105,6 @@ from rotator.core.planner.rollback import plan_rollback
 from rotator.core.planner.rotation import (
     build_new_key_spec,
     build_rotate_action,
-    check_access_ending,
     compute_rotation_due,
     find_predecessor,
     plan_schedule_record,
@@ -115,7 +115,6 @@ from rotator.core.rules.conditions import (
     check_claim_in_progress,
     check_field_contested,
     check_foreign_value,
-    check_key_compromised,
     check_key_served_twice,
     check_ledger_unusable,
     check_missing_attachments,
@@ -137,7 +136,7 @@ from rotator.core.rules.shared_keys import plan_record_other_refs
 from rotator.core.spending.byok import plan_byok_warning
 from rotator.core.spending.exemptions import plan_exemption_end
 from rotator.core.spending.limits import plan_limits, request_budget_lookups
-from rotator.core.spending.thresholds import check_limit_exhausted, plan_limit_warning
+from rotator.core.spending.thresholds import plan_limit_warning
 
 _REQUESTED_REASONS = EMERGENCY_REASONS | {Reason.REQUESTED, Reason.OVERWRITE_FOREIGN}
 """Reasons for a rotation that come from an operator's request."""
@@ -247,7 +246,7 @@ def _choose_plan(snapshot: Snapshot) -> Plan:
     ):
         return replace(
             step_plan,
-            findings=_merge_findings(step_plan.findings, _collect_standing_findings(snapshot)),
+            findings=_merge_findings(step_plan.findings, collect_standing_findings(snapshot)),
         )
     if snapshot.request is not None and snapshot.request.rollback is not None:
         return plan_rollback(snapshot, snapshot.request.rollback)
@@ -498,7 +497,7 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
     if reason is None:
         return _plan_not_due(snapshot, due.at if due is not None else None)
     if blocker := _find_rotation_blocker(snapshot, reason):
-        findings = _merge_findings((blocker,), _collect_standing_findings(snapshot))
+        findings = _merge_findings((blocker,), collect_standing_findings(snapshot))
         wake_at = compute_blocker_expiry(snapshot, blocker)
         if blocker.reason is Reason.HELD and (renewal := compute_renewal_wake_time(snapshot)):
             wake_at = min(renewal, wake_at or renewal)  # From then on, the hold may need attention.
@@ -542,7 +541,7 @@ def _plan_contested_wait(snapshot: Snapshot, reason: Reason) -> Plan | None:
         f"Because the target is contested, rotator creates no key before {until:%H:%M:%S} UTC. "
         f"To create one now, run `rotator rotate {snapshot.target.name}`."
     )
-    others = (found for found in _collect_standing_findings(snapshot) if found.reason is not reason)
+    others = (found for found in collect_standing_findings(snapshot) if found.reason is not reason)
     wake_at = snapshot.now + (until - now) + VAULT_CLOCK_RESOLUTION
     return Plan(reason, findings=(Finding(reason, detail, served.hash), *others), wake_at=wake_at)
 
@@ -553,7 +552,7 @@ def _plan_not_due(snapshot: Snapshot, due_at: datetime | None) -> Plan:
     if wake_at is None and (access_ends := snapshot.target.key.ends) is not None:
         wake_at = snapshot.now + (access_ends - snapshot.earliest_now)
     wake_at = wake_at + VAULT_CLOCK_RESOLUTION if wake_at is not None else None
-    return Plan(Reason.NOT_DUE, findings=_collect_standing_findings(snapshot), wake_at=wake_at)
+    return Plan(Reason.NOT_DUE, findings=collect_standing_findings(snapshot), wake_at=wake_at)
 
 
 def _plan_new_key(snapshot: Snapshot, reason: Reason, *, urgent: bool) -> Plan:
@@ -620,22 +619,6 @@ def _is_overridden_by_request(snapshot: Snapshot, diagnosis_plan: Plan) -> bool:
     is_explicit = request is not None and (request.names_target or request.compromised)
     overridable = {Reason.DISABLED_BY_HAND, Reason.TOO_MANY_DEAD, Reason.ACCESS_OVER}
     return is_explicit and not diagnosis_plan.needs and diagnosis_plan.reason in overridable
-
-
-def _collect_standing_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
-    """Return the findings for lasting conditions, which are reported even if no rotation is due."""
-    checks = (
-        check_foreign_value,
-        check_key_served_twice,
-        check_key_compromised,
-        check_missing_attachments,
-        check_target_held,
-        check_field_contested,
-        check_access_ending,
-        check_limit_exhausted,
-    )
-    findings = (check(snapshot) for check in checks)
-    return tuple(finding for finding in findings if finding is not None)
 
 
 def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None:

@@ -18,6 +18,7 @@ from rotator.core.model.actions import Finding, Plan
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.delivery import compute_delivery_retry_time
 from rotator.core.planner.drift import MISSING_KEY_ADVICE
+from rotator.core.planner.findings import collect_standing_findings
 from rotator.core.planner.retirement import check_retiring_key
 from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.reasons import REJECTING_STATES, SEVERITY_BY_STATE, Reason, Severity, TargetState
@@ -363,15 +364,19 @@ def _collect_observed_findings(
     snapshot: Snapshot, plan: Plan, retiring: tuple[RetiringKeyStatus, ...]
 ) -> Iterator[Finding]:
     """Yield findings that the plan may lack, because planning stops at the first step with work."""
+    ledger = snapshot.observed_ledger.ledger
+    deactivation = ledger.paused if ledger is not None else None
+    planned = {finding.reason for finding in plan.findings}
+    is_active = snapshot.access is AccessState.ACTIVE and deactivation is None
     if foreign := check_foreign_value(snapshot):
         yield foreign
     if not any(finding.state is TargetState.REFUSED for finding in plan.findings):
         yield from _check_served_key_rejected(snapshot)
         yield from _check_key_removed(snapshot)
-    deactivation = snapshot.ledger.paused if snapshot.observed_ledger.ledger is not None else None
-    if deactivation is not None and not any(
-        finding.reason is deactivation.why for finding in plan.findings
-    ):
+    if ledger is not None and is_active and snapshot.target.is_configured:
+        standing = collect_standing_findings(snapshot)
+        yield from (finding for finding in standing if finding.reason not in planned)
+    if deactivation is not None and deactivation.why not in planned:
         yield Finding(deactivation.why)
     limit_finding = check_limit_exhausted(snapshot) or check_nearly_spent(snapshot)
     other_limit = check_lower_limit(snapshot) or check_higher_limit(snapshot)

@@ -15,9 +15,10 @@ from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.planner.rotation import check_overdue
 from rotator.core.planner.status import RetiringKeyStatus, TargetStatus, build_target_status
 from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
+from rotator.core.rules.conditions import check_target_held
 from rotator.core.rules.deadline import add_deadline_findings
 from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage
-from rotator.core.target import DeadlineAction, RotationWindow
+from rotator.core.target import AccessState, DeadlineAction, RotationWindow
 from tests.support.samples.builders import (
     DAY,
     FAILURE,
@@ -168,7 +169,7 @@ def test_all_that_is_remembered_of_a_target_is_shown() -> None:
         limit=None,
         consumer_impact=f"The served key keeps working until {format_timestamp(ends)}, when it expires.",
         failure=FAILURE,
-        findings=plan(observed).findings,
+        findings=(*plan(observed).findings, check_target_held(observed)),
         observed_at=NOW,
     )
 
@@ -262,3 +263,34 @@ def test_an_old_key_that_waits_for_the_end_of_a_blackout_gets_no_advice_to_retir
     (finding,) = add_deadline_findings(observed, ())
     assert "`blackouts`" in finding.detail
     assert "retire" not in finding.detail
+
+
+CONTESTED = replace(HELD, reason=Reason.CONTESTED)
+
+
+def list_reasons(observed: Snapshot) -> list[Reason]:
+    return [finding.reason for finding in target_status(observed).findings]
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({"hold": CONTESTED}, Reason.CONTESTED),
+        ({"hold": HELD}, Reason.HELD),
+        ({"served": served(compromised=True)}, Reason.PUT_BACK_COMPROMISED),
+    ],
+)
+def test_a_standing_finding_is_shown_although_planning_stops_early(fields, reason) -> None:
+    observed = snapshot(ledger(**fields), may_read_values=False)
+    rewritten = replace(observed.secret, version=observed.secret.version + 1, value=None)
+    assert list_reasons(replace(observed, secret=rewritten)).count(reason) == 1
+    assert list_reasons(snapshot(ledger(claim=claim(), **fields))).count(reason) == 1
+
+
+@pytest.mark.parametrize(
+    ("paused", "settings"),
+    [(SUSPENDED, {}), (None, {"access": AccessState.SUSPENDED}), (None, {"is_configured": False})],
+)
+def test_an_inactive_or_removed_target_has_no_standing_findings(paused, settings) -> None:
+    stored = ledger(hold=CONTESTED, claim=claim(), paused=paused)
+    assert Reason.CONTESTED not in list_reasons(snapshot(stored, target=target(**settings)))

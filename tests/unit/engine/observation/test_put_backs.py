@@ -118,6 +118,7 @@ def test_a_contested_target_gets_one_key_and_one_restart_in_15_minutes(contest: 
     assert report.status.state is TargetState.REFUSED
     reasons = [finding.reason for finding in report.plan.findings]
     assert reasons == [report.plan.reason, Reason.CONTESTED]
+    assert [finding.reason for finding in report.status.findings].count(reasons[0]) == 1
     assert "`rotator rotate app`" in report.plan.findings[0].detail
     assert abs(report.wake_at - created_at - 15 * MINUTE) <= timedelta(seconds=2)
     contest.clock.advance(report.wake_at - contest.clock.now())
