@@ -68,8 +68,8 @@ SECTION_ALIASES: Mapping[str, str] = {
 """Anchors of sections that 0.6.0 to 0.8.0 had, with the anchors that replace them."""
 
 _HEADING = re.compile(r"(#{1,6}) +(.+)")
-_COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)
-"""The markers around generated tables, which a browser does not show either."""
+_HIDDEN_LINE = re.compile(r"^(?:<!--.*-->\n|!\[.*\)\n\n)", re.MULTILINE)
+"""The markers around generated tables, and the images, which are not installed."""
 
 _QUESTION_WORDS = re.compile(
     r"a|an|are|can|do|does|has|how|i|if|in|is|it|my|of|the|to|what|when|where|which|why"
@@ -140,7 +140,7 @@ def load_pages() -> dict[str, Page]:
         key=lambda file: (positions.get(file.stem, -1), file.stem),
     )
     return {
-        file.stem: Page(file.stem, _COMMENT_LINE.sub("", file.read_text("utf-8"))) for file in files
+        file.stem: Page(file.stem, _HIDDEN_LINE.sub("", file.read_text("utf-8"))) for file in files
     }
 
 

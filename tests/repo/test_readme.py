@@ -34,16 +34,18 @@ def split_commands(script: str) -> list[list[str]]:
 
 def test_the_readme_shows_the_commands_of_the_quickstart() -> None:
     install, add, selftest, schedule, _ = blocks("quickstart.md")
-    assert blocks("../README.md", "On one machine") == [install + add + selftest + schedule]
+    assert blocks("../README.md", "On one machine") == [add + selftest + schedule]
+    assert split_commands(blocks("../README.md")[0]) == split_commands(
+        f"{install}make demo\nmake test"
+    )
 
 
 def test_the_daemon_rotates_a_key_in_vault_and_writes_the_event_that_is_shown(
     stand: Stand, monkeypatch
 ) -> None:
     script = "".join(blocks("../README.md", "As a daemon with Vault"))
-    install, enable, init, selftest, run, kill, once = split_commands(script)
+    enable, init, selftest, run, kill, once = split_commands(script)
     quickstart = split_commands("".join(blocks("quickstart.md")))
-    assert install in quickstart
     assert selftest in quickstart
     assert enable in split_commands("".join(blocks("vault.md", "Set up rotation")))
     monkeypatch.chdir(stand.folder)

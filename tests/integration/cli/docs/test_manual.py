@@ -174,6 +174,11 @@ def test_the_readme_the_overview_the_site_and_the_command_show_the_same_parts() 
     assert in_readme == list(dict(listed))
 
 
+def test_the_overview_gives_the_steps_of_a_rotation_instead_of_the_picture() -> None:
+    assert "on a schedule.\n\n1. rotator creates" in docs("index").stdout
+    assert [name for name, page in manual.load_pages().items() if "![" in page.text] == []
+
+
 def test_each_page_of_the_guide_leads_to_the_next() -> None:
     guide = [page for page in manual.load_pages().values() if page.part == "Guide"]
     links = [re.findall(r"\*\*Next.+\((.+)\.md\)", page.text) for page in guide]
