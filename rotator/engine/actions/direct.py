@@ -6,9 +6,11 @@ knows, and for leaked keys, which must be stopped even if Vault is unavailable. 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from rotator.core.keys.model import IssuedKey, KeyLimit
+from rotator.core.target import Target
+from rotator.engine.actions.limits import record_expected_limits
 from rotator.engine.context import Context
 from rotator.engine.rate_limiter import WritePriority
 from rotator.engine.storage.audit import append_audit_event, audit_command, run_audited
@@ -91,12 +93,24 @@ def set_unmanaged_key_limit(context: Context, key: IssuedKey, limit: KeyLimit, *
         ServiceError, AuditUnavailableError: see `set_key_disabled`.
     """
     audit_command(context, "keys limit", None, by, key=key.hash)
-    set_limit_without_plan(context, key, limit, None)
+    _set_limit(context, key, limit, None)
 
 
-def set_limit_without_plan(
-    context: Context, key: IssuedKey, limit: KeyLimit, target: str | None
+def set_target_limits(
+    context: Context, target: Target, limits: Iterable[tuple[IssuedKey, KeyLimit]]
 ) -> None:
+    """Set the limits of a target's keys in order, and record them as its expected limits."""
+    written = {}
+    try:
+        for key, limit in limits:
+            _set_limit(context, key, limit, target.name)
+            written[key.hash] = limit
+    finally:
+        # Even after a failure, or the next run would report these writes as out-of-band changes.
+        record_expected_limits(context, target, written)
+
+
+def _set_limit(context: Context, key: IssuedKey, limit: KeyLimit, target: str | None) -> None:
     """Set or remove a key's spending limit, and audit the change. `target` only labels the event."""
     context.rate_limiter.acquire(WritePriority.URGENT)
     intent = build_limit_intent(context, key, limit, target)

@@ -14,8 +14,7 @@ from rotator.core.ledger import edits
 from rotator.core.model.borrowing import is_borrowed
 from rotator.core.model.snapshot import Snapshot
 from rotator.engine.actions.attempt import ActionFailedError
-from rotator.engine.actions.direct import set_limit_without_plan
-from rotator.engine.actions.limits import record_expected_limits
+from rotator.engine.actions.direct import set_target_limits
 from rotator.engine.context import Context
 from rotator.engine.observation.key_owners import find_owners
 from rotator.engine.observation.observe import observe_with_value
@@ -41,13 +40,12 @@ def remove_limit(operation: Operation) -> None:
     if stored.ledger is not None and stored.ledger.claim is not None:
         # A key that is being created has already inherited the limit.
         raise RotatorError("a change of its keys is unfinished, which the next run completes")
-    limits = {}
+    limits = []
     for key_hash in _select_keys(context, snapshot):
         key = context.issuer.get(key_hash)
         if key is not None and (key.limit is not None or not key.limits_known):
-            limits[key_hash] = KeyLimit(None, None, key.include_byok_in_limit)
-            set_limit_without_plan(context, key, limits[key_hash], operation.name)
-    record_expected_limits(context, operation.target, limits)
+            limits.append((key, KeyLimit(None, None, key.include_byok_in_limit)))
+    set_target_limits(context, operation.target, limits)
     # If the served key is deleted, its replacement inherits the limit that the ledger records.
     served = snapshot.served
     if served is not None and served.terms is not None and served.terms.limit is not None:

@@ -29,8 +29,7 @@ from rotator.core.scheduling.durations import format_duration
 from rotator.core.spending.exemptions import ConfirmLimit
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionFailedError
-from rotator.engine.actions.direct import set_limit_without_plan
-from rotator.engine.actions.limits import record_expected_limits
+from rotator.engine.actions.direct import set_target_limits
 from rotator.engine.context import Context
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.deliver import deliver_key
@@ -341,10 +340,8 @@ def prepare_targets(
                 "add", _format_audit_detail(plan), plan.imported_key or plan.replaced_key
             )
             # First, so that an adoption or a new key starts from the new limit.
-            for share in plan.key_shares:
-                set_limit_without_plan(context, share.key, share.limit, plan.name)
-            limits = {share.key.hash: share.limit for share in plan.key_shares}
-            record_expected_limits(context, target, limits)
+            limits = [(share.key, share.limit) for share in plan.key_shares]
+            set_target_limits(context, target, limits)
             if plan.imported_key is not None:
                 _store_key(context, plan, keys[plan.imported_key])
             if plan.replaced_key is not None:

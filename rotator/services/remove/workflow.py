@@ -13,8 +13,7 @@ from rotator.config import Config
 from rotator.core.ledger import edits
 from rotator.core.rules.delivery_retries import has_failed_delivery
 from rotator.core.rules.removal import RecordRemoval, RecordRevocation
-from rotator.engine.actions.direct import set_key_disabled, set_limit_without_plan
-from rotator.engine.actions.limits import record_expected_limits
+from rotator.engine.actions.direct import set_key_disabled, set_target_limits
 from rotator.engine.actions.rename import complete_rename
 from rotator.engine.observation.known_files import store_known_files
 from rotator.engine.observation.observe import observe
@@ -98,11 +97,6 @@ def _settle_keys(config: Config, removal: TargetRemoval, caller: Caller, *, revo
         audit_command(context, "remove", target.name, operator, "--revoke" if revoke else "")
         for decision in revoked:
             set_key_disabled(context, decision.key, disabled=True, by=operator, command="remove")
-        restored_limits = {}
-        for decision in removal.keys:
-            if (limit := decision.restored_limit) is not None:
-                set_limit_without_plan(context, decision.key, limit, target.name)
-                restored_limits[decision.hash] = limit
         disabled = frozenset(decision.hash for decision in revoked)
         revocation = RecordRevocation(disabled, context.clock.now())
         context, _ = runtime.load_targets(context, caller.warn)
@@ -111,6 +105,9 @@ def _settle_keys(config: Config, removal: TargetRemoval, caller: Caller, *, revo
         complete_rename(context, observe(context, owner))
         if removal.successor is not None and disabled:
             edit_ledger(context, owner, revocation)
+        for decision in removal.keys:
+            if decision.restored_limit is not None:
+                set_target_limits(context, owner, [(decision.key, decision.restored_limit)])
         # From now on, only the record says which files keep an old key enabled.
         if target.files or target.imported_from:
             store_known_files(context, target)
@@ -122,7 +119,6 @@ def _settle_keys(config: Config, removal: TargetRemoval, caller: Caller, *, revo
         record_kept_keys(context, target, kept | stopped if is_handed_over else frozenset())
         keeps_hold = removal.is_held and not revoke
         edit_ledger(context, target, RecordRemoval(kept, revocation, keeps_hold))
-        record_expected_limits(context, owner, restored_limits)
         warn_about_propagation(context, caller)
         if revoke:
             removed = () if target.is_configured else (replace(target, files=removal.files),)

@@ -109,3 +109,21 @@ def test_a_limit_that_add_has_yet_to_write_does_not_count_as_removed(user, insta
     user.config.write_text(user.config.read_text() + target)
     user.add("--name", "ci", "--push", "cat", "--limit", "5")
     assert limits(user.stand) == {50, 5}
+
+
+@pytest.mark.usefixtures("fixed_date", "instant_sleep")
+def test_an_interrupted_removal_is_not_reported_as_a_change_in_the_console(user):
+    user.add(".env", "--limit", "50/month")
+    user.run("rotate", "billing")
+    served = user.hash(user.served())
+    user.account.spend(served, 50)
+    user.wait(code=None, hours=1)
+    fault = Fault(kind=FaultKind.ERROR, status=400, method="PATCH", path=f"*{served}")
+    user.stand.sandbox.faults.add(fault)
+
+    user.add(*REMOVE, code=1)
+
+    assert limits(user.stand) == {50, None}
+    output = user.wait(code=None, hours=1) + user.run("status", code=None)
+    assert None not in limits(user.stand)
+    assert "console does not last" not in output
