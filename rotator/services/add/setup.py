@@ -15,12 +15,12 @@ from rotator.config.generator import InitialConfig, render_config
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
-from rotator.errors import Problem, ServiceError
+from rotator.errors import Problem
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
 from rotator.services.add.model import AddRequest
 from rotator.services.add.state import StoreState, read_store_state
-from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.account_keys import describe_unlisted_key, fetch_keys_by_hash
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.setup.access import OpenRouterAccess
@@ -66,28 +66,8 @@ class Account:
     def describe_unlisted(self, issuer: KeyIssuer, key: Secret) -> Problem:
         """Return what a key is that the account does not list, and the next step."""
         if key.sha256() not in self._descriptions:
-            self._descriptions[key.sha256()] = _describe_unlisted(issuer, key)
+            self._descriptions[key.sha256()] = describe_unlisted_key(issuer, key)
         return self._descriptions[key.sha256()]
-
-
-def _describe_unlisted(issuer: KeyIssuer, key: Secret) -> Problem:
-    with suppress(ServiceError):
-        if (caller := issuer.whoami(key)) is None:
-            return Problem(
-                "OpenRouter rejects it, so it is deleted, disabled or incomplete",
-                "Give the application a working key first",
-            )
-        if caller.is_management_key:
-            return Problem(
-                "it is a management key, with which anyone who reads the file can create and "
-                "delete keys",
-                "Give the application an ordinary API key instead",
-            )
-    return Problem(
-        "it was recently deleted, or it belongs to another account, or to a workspace that the "
-        "management key cannot see, or an application obtained it through OAuth",
-        "Use a management key of that account, or give the application a key of this account",
-    )
 
 
 @contextmanager

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.observation.key_listing import is_hidden
-from rotator.errors import RejectedError, ServiceError
+from rotator.errors import Problem, RejectedError, ServiceError
 from rotator.ports import KeyIssuer
+from rotator.secret import Secret
 
+NOT_IN_ACCOUNT = Problem(
+    "the key was recently deleted, or it belongs to another account, or to a workspace that the "
+    "management key cannot see, or an application obtained it through OAuth",
+    "Use a management key of that account, or give the application a key of this account",
+)
 _INCOMPLETE_LISTING = (
     "no result, because not all workspaces could be checked; "
     "`rotator keys` shows the keys that can be listed, with their age"
@@ -57,3 +64,20 @@ def list_account_keys(
 def fetch_keys_by_hash(issuer: KeyIssuer, warn: Callable[[str], None]) -> dict[str, IssuedKey]:
     """Return the keys that `list_account_keys` finds, by hash and without their workspaces."""
     return {key.hash: key for key, _ in list_account_keys(issuer, warn)}
+
+
+def describe_unlisted_key(issuer: KeyIssuer, key: Secret) -> Problem:
+    """Authenticate with a file's key that the account does not list, and return what it is."""
+    with suppress(ServiceError):
+        if (caller := issuer.whoami(key)) is None:
+            return Problem(
+                "OpenRouter rejects the key, so it is deleted, disabled or incomplete",
+                "Give the application a working key first",
+            )
+        if caller.is_management_key:
+            return Problem(
+                "it is a management key, with which anyone who reads the file can create and "
+                "delete keys",
+                "Give the application an ordinary API key instead",
+            )
+    return NOT_IN_ACCOUNT

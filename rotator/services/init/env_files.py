@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,16 +13,12 @@ from rotator.core.keys.discovery import slugify
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import ENV_NAME_PATTERN
-from rotator.errors import ServiceError
 from rotator.secret import Secret
+from rotator.services.common.account_keys import NOT_IN_ACCOUNT, describe_unlisted_key
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.common.standalone import StandaloneAccess
 from rotator.wiring.source_files import parse_variables, read_source_file
 
-_NOT_IN_ACCOUNT = (
-    "its key was recently deleted, or is not in the account or the workspaces of the management "
-    "key, or an application obtained it through OAuth"
-)
 _COMMENT_START = re.compile(r"(?:^|\s)#")
 
 
@@ -82,7 +77,9 @@ def find_assignments(
     def check_owners(hashes: Iterable[str]) -> str | None:
         """Return why none of the keys can be managed, or None if one of them can."""
         problems = [
-            _check_owner(keys[key_hash], installation_id) if key_hash in keys else _NOT_IN_ACCOUNT
+            _check_owner(keys[key_hash], installation_id)
+            if key_hash in keys
+            else NOT_IN_ACCOUNT.cause
             for key_hash in hashes
         ]
         return problems[0] if all(problems) else None
@@ -96,7 +93,8 @@ def find_assignments(
             seen.update(hashes)
             owner_problem, problem = check_owners(hashes), _check_assignment(variable, value)
             if not problem and hashes[0] not in keys:
-                owner_problem = _describe_unlisted_key(value.extract_key(), openrouter)
+                with openrouter.open_issuer() as issuer:
+                    owner_problem = describe_unlisted_key(issuer, value.extract_key()).cause
             if owner_problem or problem:
                 warn(f"{variable} in {file} is skipped: {owner_problem or problem}")
             if not owner_problem:
@@ -185,24 +183,6 @@ def _check_owner(key: IssuedKey, installation_id: str | None) -> str | None:
         f"another rotator installation (instance {marker.instance}) manages its key. If that "
         "installation is gone, see `rotator docs backup`"
     )
-
-
-def _describe_unlisted_key(key: Secret, openrouter: StandaloneAccess) -> str:
-    """Return what a key is that the account's key listing does not include.
-
-    Authenticates with the key at OpenRouter to find out. If that request fails, the key is
-    described as being outside the account.
-    """
-    with suppress(ServiceError), openrouter.open_issuer() as issuer:
-        caller = issuer.whoami(key)
-        if caller is None:
-            return "OpenRouter rejects its key, which may be deleted or incomplete"
-        if caller.is_management_key:
-            return (
-                "it is a management key, which rotator cannot rotate. Anyone who can read the "
-                "file can create and delete keys with it"
-            )
-    return _NOT_IN_ACCOUNT
 
 
 def group_by_readers(assignments: Iterable[KeyAssignment]) -> list[list[KeyAssignment]]:

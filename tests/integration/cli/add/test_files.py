@@ -172,7 +172,7 @@ def test_unusable_files_are_refused_with_the_cause(user, instant_sleep):
         "UTF-16": user.key.encode("utf-16"),
         "larger than": user.key + " " * 2**20,
         "contains no OpenRouter key": "PASSWORD=hunter2\n",
-        "OpenRouter rejects it": "sk-or-v1-" + "0" * 64,
+        "OpenRouter rejects the key": "sk-or-v1-" + "0" * 64,
         "is a management key": user.account.add_management_key("sk-or-v1-" + "1" * 64),
         "it is disabled": disabled,
         "it has expired": expired,

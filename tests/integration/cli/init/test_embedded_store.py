@@ -71,7 +71,7 @@ def test_keys_that_cannot_be_managed_are_named_and_not_copied(user):
     make_key, other = user.stand.make_key, f"rotator/prod/{'a' * 16}/api/{'b' * 16}"
     reasons = {
         f"A={user.stand.sandbox.management_key}": "A in FILE is skipped: it is a management key",
-        f"B=sk-or-v1-{'0' * 64}": "B in FILE is skipped: OpenRouter rejects its key",
+        f"B=sk-or-v1-{'0' * 64}": "B in FILE is skipped: OpenRouter rejects the key",
         f"C={make_key()},{make_key()}": "C in FILE is skipped: it contains several keys",
         f"D=https://u:hunter2@host/?k={make_key()}": "D in FILE is skipped: it contains other text",
         f"E={make_key(other)}": "E in FILE is skipped: another rotator installation",
@@ -121,7 +121,7 @@ def test_add_is_not_advised_for_a_key_that_it_would_not_manage(user):
     foreign = user.write("auth.json", f'{{"key": "sk-or-v1-{"0" * 64}"}}')
     overridden = user.write("old.env", f"A={user.key}\nA=none\n")
     output = user.init(foreign, overridden, code=2)
-    assert f"{foreign} is skipped: its key was recently deleted, or is not in the account" in output
+    assert f"{foreign} is skipped: the key was recently deleted, or it belongs to another" in output
     assert f"{overridden} is skipped: a later line overrides it" in output
     assert "rotator add" not in output
 
