@@ -160,13 +160,13 @@ def _describe_shared_key(removal: FileRemoval) -> str:
         )
     if (key := removal.shared_key) is None:
         return ""
+    kept = f"{removal.file} still has the key {short_hash(key.hash)} of {name}, and gets no new key"
     when = "after the hold ends and the key is replaced"
     if (start := key.disabled_from) is not None:
         when = f"from {start:%Y-%m-%d} ({format_time_until(start, current_time())})"
-    return (
-        f"{removal.file} still has the key {short_hash(key.hash)} of {name}, and gets no new key. "
-        f"That key will be disabled {when}, as soon as it is idle"
-    )
+    elif not key.is_held:
+        return f"{kept}. No rotation is scheduled, but the key works only while {name} may use it"
+    return f"{kept}. That key will be disabled {when}, as soon as it is idle"
 
 
 def _print_target_preview(plan: RemovePlan, removal: TargetRemoval) -> None:

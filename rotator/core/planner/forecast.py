@@ -1,63 +1,56 @@
-"""Forecasts the rotations of targets that have no snapshot: new targets, and later rotations."""
+"""Forecasts rotations for previews: the next one by asking the planner, and later ones."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import date, datetime, timedelta
-from functools import partial
 
 from rotator.core.keys.model import IssuedKey
-from rotator.core.ledger.model import Ledger
-from rotator.core.model.expiry import compute_renewal_time
-from rotator.core.planner.rotation import find_cron_start
-from rotator.core.reasons import Reason
-from rotator.core.scheduling.schedule import compute_scheduled_rotation, compute_too_old_time
-from rotator.core.target import Target
+from rotator.core.model.actions import Plan, UpdateLedger
+from rotator.core.model.snapshot import KeyLookupResult, ObservedSecret, ObservedValue, Snapshot
+from rotator.core.planner.drift import plan_first_ledger, plan_secret_drift
+from rotator.core.planner.plan import _plan_requested_adoption, preview_ledger_update
+from rotator.core.planner.rotation import compute_rotation_due
+from rotator.core.rules.conditions import check_key_served_twice
+from rotator.core.scheduling.schedule import compute_scheduled_rotation
+from rotator.core.target import AccessState, Target
 
 
-def forecast_next_rotation(
-    target: Target,
-    ledger: Ledger | None,
-    key: IssuedKey | None,
-    now: datetime,
-    adopt_over: timedelta | None,
-    *,
-    is_adopted_now: bool = False,
-) -> datetime | None:
-    """Return when a target is next rotated once it has adopted a key, or None if it is on hold.
+def forecast_next_rotation(snapshot: Snapshot) -> datetime | None:
+    """Return when a target is next rotated, or None if no rotation is scheduled or allowed."""
+    is_active = snapshot.access is AccessState.ACTIVE
+    if snapshot.hold is not None or not is_active or check_key_served_twice(snapshot):
+        return None
+    due = compute_rotation_due(snapshot)
+    return due.at if due is not None else None
+
+
+def preview_key_in_secret(snapshot: Snapshot, key: IssuedKey, *, adopts: bool = False) -> Snapshot:
+    """Return the snapshot once the planner has found a key in the target's field.
 
     Args:
-        key: the key that the target serves or is about to adopt, or None if it gets a new key now.
-        is_adopted_now: whether a command adopts the key. Otherwise the next run does, which gives
-            an overdue key no new period.
+        adopts: whether a command adopts the key, which gives an overdue key a new period.
     """
-    if ledger is not None and ledger.hold is not None:
-        return None
-    schedule = partial(
-        compute_scheduled_rotation, target.policy, target.name, now, adopt_over=adopt_over
-    )
-    if key is None:
-        return schedule(due_from=now, first_seen=None).at
-    if ledger is not None and (served := ledger.served) and served.hash == key.hash:
-        due_at = schedule(
-            due_from=served.due_from,
-            first_seen=None if served.claimed_at else ledger.first_seen,
-            cron_start=find_cron_start(ledger, target.policy, adopt_over, now),
-        ).at
-        renewal_time = compute_renewal_time(target, served.minted_at, served.expires_at)
-        return max(now, min(due_at, renewal_time or due_at))
-    minted_at = min(key.created_at or now, now)
-    due = schedule(due_from=minted_at, first_seen=now)
-    # A command's adoption restarts an overdue schedule, and so does a key that displaces another.
-    if (is_adopted_now and due.reason is Reason.ADOPTED) or ledger is not None:
-        due = schedule(due_from=now, first_seen=None)
-    due_at = min(due.at, compute_renewal_time(target, minted_at, key.expires_at) or due.at)
-    if (max_age := target.policy.max_age) is not None and ledger is None:
-        too_old_at = compute_too_old_time(
-            target, minted_at + max_age, due_from=now, noticed_at=now, adopt_over=adopt_over
+    if snapshot.served is None or snapshot.served.hash != key.hash:
+        ledger = snapshot.observed_ledger.ledger
+        # The planner looks up earlier keys for their limits, which do not affect the schedule.
+        earlier = (*ledger.list_tracked_keys(), *ledger.deleted) if ledger else ()
+        lookups = {entry.hash: KeyLookupResult(None) for entry in earlier}
+        snapshot = replace(
+            snapshot,
+            secret=ObservedSecret(0, None, live=True, value=ObservedValue(key.hash)),
+            lookups=lookups | {key.hash: KeyLookupResult(key)},
+            age_noticed_at=None,
+            is_max_age_postponed=False,
         )
-        due_at = min(due_at, too_old_at)
-    return max(now, due_at)
+        snapshot = _apply(snapshot, plan_first_ledger(snapshot) or plan_secret_drift(snapshot))
+    return _apply(snapshot, _plan_requested_adoption(snapshot)) if adopts else snapshot
+
+
+def _apply(snapshot: Snapshot, plan: Plan | None) -> Snapshot:
+    action = plan.action if plan is not None else None
+    return preview_ledger_update(snapshot, action) if isinstance(action, UpdateLedger) else snapshot
 
 
 def iter_rotation_days(

@@ -11,10 +11,9 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import build_empty_ledger
+from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.planner.key_records import build_adopted_key
 from rotator.core.planner.plan import preview_ledger_update
-from rotator.core.planner.rotation import compute_rotation_due
-from rotator.core.target import AccessState
 
 
 def has_adopted(snapshot: Snapshot, key_hash: str) -> bool:
@@ -62,8 +61,6 @@ def preview_adoption(snapshot: Snapshot, key: IssuedKey) -> Snapshot:
 
 def forecast_first_rotation(adopted: Snapshot) -> datetime | None:
     """Return when the imported key is replaced, or None if a hold or a suspension prevents that."""
-    if adopted.hold is not None or adopted.access is not AccessState.ACTIVE:
-        return None
     # The ledger may still record a suspension that the import ends.
-    due = compute_rotation_due(preview_ledger_update(adopted, UpdateLedger(SetDeactivation(None))))
-    return due.at if due is not None else None
+    resumed = preview_ledger_update(adopted, UpdateLedger(SetDeactivation(None)))
+    return forecast_next_rotation(resumed)

@@ -25,39 +25,42 @@ from rotator.core.spending.usage import UsageSnapshot, find_last_spending
 from rotator.core.target import Target
 
 
-def preview_served_key(
+def build_preview_snapshot(
     target: Target,
     ledger: Ledger | None,
-    key: IssuedKey,
-    *,
-    keys: Mapping[str, IssuedKey],
-    usage: UsageSnapshot | None,
     identity: ProcessIdentity,
     now: datetime,
+    adopt_over: timedelta | None,
 ) -> Snapshot:
-    """Return a snapshot in which the target serves the key. Only the rules for limits may use it.
-
-    Args:
-        ledger: the stored ledger, which in a copy may still be the original's.
-        keys: the account's keys by hash.
-        usage: the stored readings, which have the spending of keys that are gone.
-    """
+    """Return a snapshot for a target that cannot be observed, because its settings are new."""
+    # In a copy, the stored ledger may still be the original's.
     if ledger is not None and identity.copied_from and ledger.installation != identity.installation:
         ledger = ledger.fork_for_copy(identity.installation)
-    snapshot = Snapshot(
+    return Snapshot(
         target,
         identity,
-        PlannerSettings(timedelta(), timedelta(), 0),
+        PlannerSettings(timedelta(), adopt_over, 0),
         ClaimIds("", ""),
         now,
         now,
         ObservedLedger(0, None, ledger),
         ObservedSecret(0, None, live=True),
     )
-    ledger = ledger or build_empty_ledger(snapshot)
+
+
+def preview_served_key(
+    snapshot: Snapshot, key: IssuedKey, keys: Mapping[str, IssuedKey], usage: UsageSnapshot | None
+) -> Snapshot:
+    """Return a snapshot in which the target serves the key. Only the rules for limits may use it.
+
+    Args:
+        keys: the account's keys by hash.
+        usage: the stored readings, which have the spending of keys that are gone.
+    """
+    ledger = snapshot.observed_ledger.ledger or build_empty_ledger(snapshot)
     if ledger.served is None or ledger.served.hash != key.hash:
         served = build_adopted_key(snapshot, key)
-        ledger = RecordSecretDrift(served, None, Reason.SUPERSEDED, now).apply(ledger)
+        ledger = RecordSecretDrift(served, None, Reason.SUPERSEDED, snapshot.now).apply(ledger)
     lookups = {
         entry.hash: KeyLookupResult(keys.get(entry.hash)) for entry in ledger.list_tracked_keys()
     }

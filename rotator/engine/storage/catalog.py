@@ -101,7 +101,7 @@ def _list_documents(context: Context, groups: Iterable[Group]) -> Iterator[str]:
         "month": list_months(now - KEY_AGES_RETENTION, now),
         "target": sorted(name for name in names if parse_customer_ref(name) is None),
         "digit": list(HASH_DIGITS),
-        "digest": [digest_target_name(target) for target in targets if target.policy.max_age],
+        "digest": [digest_target_name(target.name) for target in targets if target.policy.max_age],
     }
     for template in map(Template, STORED_DOCUMENTS):
         match template.get_identifiers():

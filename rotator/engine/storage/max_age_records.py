@@ -23,20 +23,33 @@ from rotator.engine.context import Context, log
 from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
 from rotator.errors import AuditUnavailableError, ServiceError
+from rotator.ports import LedgerStore
+
+MaxAgeRecord = Mapping[str, Any] | None
+"""A target's document, which is empty if it does not exist, and None if it cannot be read."""
 
 
 def observe_max_age_record(context: Context, snapshot: Snapshot) -> Snapshot:
     """Return the snapshot with the served key's record, if the key needs one and has one."""
-    schedule = _identify_schedule(snapshot.target, snapshot.served)
-    if schedule is None:
+    if _identify_schedule(snapshot.target, snapshot.served) is None:
         return snapshot
-    try:
-        document = _locate(snapshot.target).read(context.ledgers)
-    except ServiceError:
+    return apply_max_age_record(
+        snapshot, read_max_age_record(context.ledgers, snapshot.target.name)
+    )
+
+
+def read_max_age_record(store: LedgerStore, name: str) -> MaxAgeRecord:
+    with suppress(ServiceError):
+        return _locate(name).read(store)
+    return None
+
+
+def apply_max_age_record(snapshot: Snapshot, document: MaxAgeRecord) -> Snapshot:
+    if document is None:
         # The record may hold a postponement. `record_age_noticed` logs an error that persists.
         return replace(snapshot, is_max_age_postponed=True)
     with suppress(KeyError, TypeError, ValueError):
-        if document["schedule"] == schedule:
+        if document["schedule"] == _identify_schedule(snapshot.target, snapshot.served):
             return replace(
                 snapshot,
                 age_noticed_at=parse_timestamp(document["noticed_at"]).astimezone(UTC),
@@ -72,8 +85,8 @@ def copy_max_age_record(context: Context, source: Target, destination: Target) -
     Raises:
         ServiceError, AuditUnavailableError: a record could not be read or written.
     """
-    if document := _locate(source).read(context.ledgers):
-        _locate(destination).update(context, lambda _stored, _now: document)
+    if document := _locate(source.name).read(context.ledgers):
+        _locate(destination.name).update(context, lambda _stored, _now: document)
 
 
 def _write_record(context: Context, target: Target, schedule: str, *, postponed: bool) -> None:
@@ -85,7 +98,7 @@ def _write_record(context: Context, target: Target, schedule: str, *, postponed:
         return {"schedule": schedule, "noticed_at": now.isoformat(), "postponed": postponed}
 
     try:
-        _locate(target).update(context, change)
+        _locate(target.name).update(context, change)
     except (ServiceError, AuditUnavailableError) as error:
         operation = "postpone" if postponed else "schedule"
         log.warning(
@@ -101,12 +114,12 @@ def _identify_schedule(target: Target, served: ServedKey | None) -> str | None:
     return f"{short_hash(served.hash)} {int(served.due_from.timestamp())}"
 
 
-def digest_target_name(target: Target) -> str:
+def digest_target_name(name: str) -> str:
     """Return what stands for a target in its record's name, which cannot contain a slash."""
-    return hashlib.sha256(target.name.encode()).hexdigest()[:16]
+    return hashlib.sha256(name.encode()).hexdigest()[:16]
 
 
-def _locate(target: Target) -> StoredDocument[Mapping[str, Any]]:
+def _locate(target_name: str) -> StoredDocument[Mapping[str, Any]]:
     """Return a document among the spending reports, because existing Vault policies allow that."""
-    name = spend_document_name(f"max-age-{digest_target_name(target)}")
+    name = spend_document_name(f"max-age-{digest_target_name(target_name)}")
     return StoredDocument(name, "max-age", lambda document: document or {}, dict, max_attempts=3)

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from datetime import datetime
 from math import inf
 
 from rotator.config import Config
 from rotator.config.editor import read_policy_names, read_target_policies
 from rotator.config.load import find_setting_warnings
+from rotator.config.schema import get_explicit_adopt_over
 from rotator.config.targets import DEFAULT_POLICY_NAME
 from rotator.core.formatting import format_configured_limit, format_money
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
+from rotator.core.model.expiry import compute_new_key_expiry
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.limit_preview import preview_served_key
+from rotator.core.planner.forecast import forecast_next_rotation, preview_key_in_secret
+from rotator.core.planner.key_records import build_served_key
+from rotator.core.planner.limit_preview import build_preview_snapshot, preview_served_key
 from rotator.core.spending.cutoff import describe_cutoff, estimate_daily_spend
 from rotator.core.spending.exemptions import (
     describe_exemption,
@@ -29,6 +34,10 @@ from rotator.core.spending.limit_in_force import check_higher_limit, check_lower
 from rotator.core.spending.limits import build_configured_budget
 from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import NEVER_RESETS, KeySettings, Target
+from rotator.engine.storage.max_age_records import (
+    MaxAgeRecord,
+    apply_max_age_record,
+)
 from rotator.services.add.key_files import find_same_file
 from rotator.services.add.model import (
     AddPlan,
@@ -157,8 +166,12 @@ def add_effects(
     installation: Installation | None,
     *,
     usage: UsageSnapshot | None,
+    max_age_records: Mapping[str, MaxAgeRecord],
 ) -> AddPlan:
-    """Return the plan with the other files that it affects, and with the effect of each limit."""
+    """Return the plan with the other files that it affects, its rotations, and each limit's effect."""
+    now = current_time()
+    identity = preview_identity(edited, installation, now)
+    adopt_over = get_explicit_adopt_over(edited.daemon)
     configured = {target.name: target for target in edited.targets}
     served = {
         name: ledger.served.hash for name, ledger in ledgers.items() if ledger and ledger.served
@@ -174,32 +187,46 @@ def add_effects(
             for file in (*target.files, *target.imported_from)
             if not find_same_file(file, named)
         )
-        result = replace(planned, other_files=tuple(files))
+        key_hash = planned.key.hash if planned.key else ""
+        others = {name for name in served if served[name] == key_hash} - {target.name}
+        # A new name inherits the ledger of a removed target that had its secret and its key.
+        former_names = (
+            name
+            for name in others - configured.keys()
+            if (former := ledgers.get(name)) and former.secret == target.secret
+        )
+        owner = target.name if ledgers.get(target.name) else next(former_names, target.name)
+        snapshot = replace(
+            build_preview_snapshot(target, ledgers.get(owner), identity, now, adopt_over),
+            served_by_peers={key_hash: frozenset(others & configured.keys())},
+        )
+        snapshot = apply_max_age_record(snapshot, max_age_records.get(owner, {}))
+        next_rotation = _forecast_rotation(planned, snapshot)
+        result = replace(planned, other_files=tuple(files), next_rotation=next_rotation)
         if planned.key is not None:
-            others = {name for name in served if served[name] == planned.key.hash} - {target.name}
-            # A new name inherits the ledger of a removed target that had its secret and its key.
-            removed = filter(None, (ledgers[name] for name in others - configured.keys()))
-            former = next((ledger for ledger in removed if ledger.secret == target.secret), None)
-            snapshot = preview_served_key(
-                target,
-                ledgers.get(target.name) or former,
-                planned.key,
-                keys=keys,
-                usage=usage,
-                identity=preview_identity(edited, installation, current_time()),
-                now=current_time(),
-            )
+            snapshot = preview_served_key(snapshot, planned.key, keys, usage)
             peers = {
                 old.hash: frozenset(name for name in served if served[name] == old.hash)
                 for old in snapshot.ledger.retiring
             }
-            peers[planned.key.hash] = frozenset(others & configured.keys())
-            snapshot = replace(snapshot, served_by_peers=peers)
+            snapshot = replace(snapshot, served_by_peers={**peers, **snapshot.served_by_peers})
             result = _plan_shares(_plan_exemption(result, snapshot), snapshot, planned.key)
             warnings += _list_limit_warnings(result, snapshot, planned.key)
             warnings += _forecast_cutoff(result, snapshot, planned.key)
         targets.append(result)
     return replace(plan, targets=tuple(targets), warnings=tuple(warnings))
+
+
+def _forecast_rotation(plan: TargetPlan, snapshot: Snapshot) -> datetime | None:
+    key = plan.key
+    if plan.creates_key:
+        replaced = build_served_key(snapshot, key) if key else None
+        expiry = compute_new_key_expiry(snapshot.target.key, snapshot.now, replaced)
+        key = IssuedKey("new", "", disabled=False, expires_at=expiry)
+    if key is None or plan.problem:
+        return None
+    adopts = plan.adopts and not plan.delivers
+    return forecast_next_rotation(preview_key_in_secret(snapshot, key, adopts=adopts))
 
 
 def _plan_exemption(plan: TargetPlan, snapshot: Snapshot) -> TargetPlan:

@@ -26,6 +26,10 @@ from rotator.engine.observation.ledgers import (
 )
 from rotator.engine.storage.delivery_records import read_delivery_record
 from rotator.engine.storage.liveness import read_last_run
+from rotator.engine.storage.max_age_records import (
+    MaxAgeRecord,
+    read_max_age_record,
+)
 from rotator.engine.storage.usage_reports import read_stored_usage
 from rotator.errors import OperatorActionRequiredError
 from rotator.ports import LedgerStore
@@ -82,6 +86,7 @@ class StoreState:
     secret_paths: frozenset[str]
     last_run: LastRun | None
     usage: UsageSnapshot | None
+    max_age_records: Mapping[str, MaxAgeRecord]
 
 
 def preview_identity(config: Config, stored: Installation | None, now: datetime) -> ProcessIdentity:
@@ -144,6 +149,7 @@ def read_store_state(
         secret_paths=frozenset(path.lower() for path in (*paths, *_list_customer_lists(config))),
         last_run=last_run,
         usage=read_stored_usage(store)[1],
+        max_age_records={name: read_max_age_record(store, name) for name in fields},
     )
 
 

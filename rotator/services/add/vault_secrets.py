@@ -8,19 +8,22 @@ from dataclasses import dataclass, replace
 
 from rotator.config import Config, parsers
 from rotator.config.generator import DEFAULT_FIELD, is_configurable
-from rotator.config.schema import TokenAuth, get_explicit_adopt_over
+from rotator.config.schema import TokenAuth
 from rotator.core.formatting import format_names
 from rotator.core.keys.discovery import KeyLocation, propose_targets, slugify
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
-from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
+from rotator.engine.storage.max_age_records import (
+    MaxAgeRecord,
+    read_max_age_record,
+)
 from rotator.engine.storage.usage_reports import read_stored_usage
 from rotator.errors import RejectedError, RotatorError, UnauthorizedError, UnreadableSecretError
 from rotator.services.add.config_edit import apply_plan
@@ -61,6 +64,7 @@ class _Findings:
     usage: UsageSnapshot | None
     management_key_hash: str
     mounts: tuple[str, ...]
+    max_age_records: Mapping[str, MaxAgeRecord]
 
 
 _ACCESS_ERRORS = (RejectedError, UnauthorizedError, UnreadableSecretError)
@@ -96,9 +100,14 @@ def add_vault_secrets(
     result, edited = apply_plan(plan, config, text)
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result, edited)))
     plan = add_effects(
-        plan, result, findings.ledgers, findings.keys, findings.installation, usage=findings.usage
+        plan,
+        result,
+        findings.ledgers,
+        findings.keys,
+        findings.installation,
+        usage=findings.usage,
+        max_age_records=findings.max_age_records,
     )
-    plan = replace(plan, targets=tuple(_add_first_rotations(plan, result, findings.ledgers)))
     plan = replace(plan, mounts=findings.mounts)
     if not plan.has_work:
         for warning in plan.warnings:
@@ -124,23 +133,6 @@ def add_vault_secrets(
         except OSError as error:
             raise AddFailedError(f"cannot write {request.config_file}: {error.strerror}") from None
     return plan
-
-
-def _add_first_rotations(
-    plan: AddPlan, config: Config, ledgers: Mapping[str, Ledger | None]
-) -> Iterator[TargetPlan]:
-    targets = {target.name: target for target in config.targets}
-    for planned in plan.targets:
-        due_at = None
-        if planned.origin is TargetOrigin.NEW:
-            due_at = forecast_next_rotation(
-                targets[planned.name],
-                ledgers.get(planned.name),
-                planned.key,
-                current_time(),
-                get_explicit_adopt_over(config.daemon),
-            )
-        yield replace(planned, next_rotation=due_at)
 
 
 def _validate_request(request: AddRequest, paths: Sequence[str]) -> list[str]:
@@ -233,9 +225,13 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
             _, usage = read_stored_usage(runtime.ledgers)
         installation = read_installation(runtime.ledgers)
         mounts = list_nested_mounts(runtime, paths)
-        return _Findings(
-            locations, keys, installation, ledgers, usage, hash_management_key(runtime), mounts
-        )
+        records = {
+            name: read_max_age_record(runtime.ledgers, name)
+            for name, ledger in ledgers.items()
+            if ledger is not None and ledger.secret.path in paths
+        }
+        key_hash = hash_management_key(runtime)
+        return _Findings(locations, keys, installation, ledgers, usage, key_hash, mounts, records)
 
 
 def _plan_named(target: Target, findings: _Findings) -> AddPlan:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
-from datetime import datetime
 from functools import cache
 from itertools import filterfalse
 from pathlib import Path
@@ -18,16 +17,13 @@ from typing import Protocol
 
 from rotator.config import Config
 from rotator.config.generator import render_config
-from rotator.config.schema import get_explicit_adopt_over
 from rotator.core.formatting import format_names
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.outcome import Outcome
-from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.spending.exemptions import ConfirmLimit
-from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.direct import set_target_limits
 from rotator.engine.context import Context
@@ -228,16 +224,16 @@ def _propose(
     plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, config, edited)))
     ledgers = {name: stored.ledger for name, stored in setup.store.targets.items()}
     plan = add_effects(
-        plan, config, ledgers, inventory.keys, setup.store.installation, usage=setup.store.usage
+        plan,
+        config,
+        ledgers,
+        inventory.keys,
+        setup.store.installation,
+        usage=setup.store.usage,
+        max_age_records=setup.store.max_age_records,
     )
     settings = {target.name: target for target in config.targets}
-    targets = tuple(
-        replace(
-            target, next_rotation=predict_rotation(target, settings[target.name], config, inventory)
-        )
-        for target in plan.targets
-    )
-    policies = {target.name: settings[target.name].policy for target in targets}
+    policies = {target.name: settings[target.name].policy for target in plan.targets}
     if advice := advise_on_missing_last_use(inventory.keys.values(), policies):
         plan = replace(
             plan, warnings=(*plan.warnings, f"{MISSING_LAST_USE}. To prevent that, {advice}")
@@ -245,7 +241,7 @@ def _propose(
     if existing is not None:
         edit = find_manual_edit(config.source, setup.text, edited, needs_repeat=plan.changes_keys)
         plan = replace(plan, manual_edit=edit)
-    return _Proposal(replace(plan, targets=targets), setup, keys)
+    return _Proposal(plan, setup, keys)
 
 
 def require_same_base_url(request: AddRequest, config: Config) -> None:
@@ -424,23 +420,4 @@ def _deliver(names: list[str], config: Config, caller: Caller) -> OperationResul
         return OperationResults(())
     return run_operations(
         config, caller, Mode.ADD, names, deliver_key, timeout=None, notify_daemons=True
-    )
-
-
-def predict_rotation(
-    plan: TargetPlan, target: Target, config: Config, inventory: Inventory
-) -> datetime | None:
-    """Return when a target is next rotated, or None if it is on hold or has a problem."""
-    if plan.problem:
-        return None
-    stored = inventory.store.targets.get(plan.name)
-    ledger = stored.ledger if stored is not None else None
-    key = None if plan.creates_key else plan.key
-    return forecast_next_rotation(
-        target,
-        ledger,
-        key,
-        inventory.now,
-        get_explicit_adopt_over(config.daemon),
-        is_adopted_now=True,
     )

@@ -12,7 +12,9 @@ from rotator.config import load
 from rotator.config.schema import get_explicit_adopt_over
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
-from rotator.core.planner.forecast import forecast_next_rotation
+from rotator.core.model.snapshot import ProcessIdentity
+from rotator.core.planner.forecast import forecast_next_rotation, preview_key_in_secret
+from rotator.core.planner.limit_preview import build_preview_snapshot
 from rotator.services.common.clock import current_time
 
 
@@ -31,15 +33,13 @@ def forecast_first_rotations(file: Path, targets: Iterable[ProposedTarget]) -> l
     now = current_time()
     keys = {target.name: target.key for target in targets if target.key is not None}
     users = Counter(key.hash for key in keys.values())
-    rotations = [
-        FirstRotation(due_at, target.name, key)
-        for target in config.targets
-        if (key := keys.get(target.name)) and users[key.hash] == 1
-        if find_invalid_reason(key, now) is None
-        if (
-            due_at := forecast_next_rotation(
-                target, None, key, now, get_explicit_adopt_over(config.daemon)
-            )
-        )
-    ]
+    identity = ProcessIdentity(config.instance, "", "")
+    adopt_over = get_explicit_adopt_over(config.daemon)
+    rotations = []
+    for target in config.targets:
+        key = keys.get(target.name)
+        if key and users[key.hash] == 1 and find_invalid_reason(key, now) is None:
+            snapshot = build_preview_snapshot(target, None, identity, now, adopt_over)
+            if due_at := forecast_next_rotation(preview_key_in_secret(snapshot, key)):
+                rotations.append(FirstRotation(due_at, target.name, key))
     return sorted(rotations, key=lambda rotation: (rotation.due_at, rotation.target))

@@ -10,12 +10,11 @@ from pathlib import PurePath
 
 from rotator.config import Config, editor, toml_edit
 from rotator.config.parsers import parse_absolute_path
-from rotator.config.schema import get_explicit_adopt_over
 from rotator.config.targets import HookTable
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import RetiringKey
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.forecast import forecast_next_rotation
+from rotator.core.planner.forecast import forecast_next_rotation, preview_key_in_secret
 from rotator.core.rules.known_files import list_keys_in_file
 from rotator.core.target import Target
 from rotator.regular_files import is_gone
@@ -27,11 +26,12 @@ class SharedKey:
     """A working key that a removed file still has, and that its target will disable one day.
 
     Attributes:
-        disabled_from: when the key's grace period ends, or None while the target is on hold.
+        disabled_from: when the key's grace period ends, or None if no date is known.
     """
 
     hash: str
     disabled_from: datetime | None = field(compare=False)
+    is_held: bool = field(compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,26 +156,24 @@ def _runs_above(hook: HookTable, file: str) -> bool:
 
 
 def add_shared_key(
-    removal: FileRemoval, config: Config, snapshot: Snapshot, account: Mapping[str, IssuedKey]
+    removal: FileRemoval, snapshot: Snapshot, account: Mapping[str, IssuedKey]
 ) -> FileRemoval:
     """Return the removal with the working key that stays in its file, if there is one."""
     file = next(file for file in snapshot.files if file.path == removal.file)
     if file.problem:
         return replace(removal, is_unreadable=not is_gone(file.path))
-    target = snapshot.target
+    # The ledger lacks a key that was written into the secret since the last run.
+    if (value := snapshot.secret.value) and (in_secret := account.get(value.sha256 or "")):
+        snapshot = preview_key_in_secret(snapshot, in_secret)
     ledger = snapshot.observed_ledger.ledger
     now = snapshot.earliest_now
-    entries = {key.hash: key for key in list_keys_in_file(ledger, file)} if ledger else {}
-    # The ledger lacks a key that was written into the secret since the last run.
-    in_secret = file.digests & {snapshot.secret.value and snapshot.secret.value.sha256}
-    for key in filter(None, map(account.get, (*in_secret, *entries))):
-        if find_invalid_reason(key, now) is not None:
+    is_held = snapshot.hold is not None
+    for entry in list_keys_in_file(ledger, file) if ledger else ():
+        if find_invalid_reason(account.get(entry.hash), now) is not None:
             continue
-        replaced_at = forecast_next_rotation(
-            target, ledger, key, now, get_explicit_adopt_over(config.daemon)
-        )
-        if replaced_at and isinstance(entry := entries.get(key.hash), RetiringKey):
+        replaced_at = forecast_next_rotation(snapshot)
+        if isinstance(entry, RetiringKey) and not is_held:
             replaced_at = entry.since
-        disabled_from = replaced_at and max(now, replaced_at + target.policy.grace)
-        return replace(removal, shared_key=SharedKey(key.hash, disabled_from))
+        disabled_from = replaced_at and max(now, replaced_at + snapshot.target.policy.grace)
+        return replace(removal, shared_key=SharedKey(entry.hash, disabled_from, is_held))
     return removal

@@ -131,6 +131,8 @@ def plan_removal(loaded: Config, subject: str, caller: Caller, *, revoke: bool) 
         for target in targets:
             require_policy_lines(runtime, target)
         context, _ = runtime.load_targets(context)
+        for file_removal in plan.files:  # A key that another target serves is not rotated.
+            observe_stale_peers(context, file_removal.target.name, ())
         snapshots = {target.name: _observe(context, target) for target in targets}
         account = fetch_keys_by_hash(runtime.issuer, caller.warn)
         last_run, _ = read_last_run(runtime.ledgers, config.rules) or (None, "")
@@ -141,7 +143,7 @@ def plan_removal(loaded: Config, subject: str, caller: Caller, *, revoke: bool) 
                 for removal in plan.targets
             ),
             files=tuple(
-                add_shared_key(removal, config, snapshots[removal.target.name], account)
+                add_shared_key(removal, snapshots[removal.target.name], account)
                 for removal in plan.files
             ),
             last_run=last_run,

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger.schedule_record import get_stored_schedule
 from rotator.core.model.request import OperatorRequest
-from rotator.core.planner.forecast import forecast_next_rotation
+from rotator.core.planner.forecast import forecast_next_rotation, preview_key_in_secret
+from rotator.core.planner.limit_preview import build_preview_snapshot
 from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.scheduling.schedule import compute_stable_jitter
 from rotator.core.target import RotationPolicy
@@ -74,6 +75,13 @@ class Installation:
         document = {**record.document, "extensions": extensions}
         self.harness.context.ledgers.write(name, document, record.version)
 
+    def forecast(self, ledger, now):
+        context = self.harness.context
+        snapshot = build_preview_snapshot(
+            self.report.target, ledger, context.identity, now, context.settings.adopt_over
+        )
+        return forecast_next_rotation(preview_key_in_secret(snapshot, self.existing.key))
+
     @property
     def next_due(self):
         return self.report.status.next_due
@@ -98,8 +106,7 @@ def turn_within(period):
 )
 def test_an_overdue_key_is_replaced_when_it_was_forecast(policy, adopt_over, expected):
     app = Installation(policy, 40 * DAY, adopt_over)
-    forecast = forecast_next_rotation(app.report.target, None, app.existing.key, MONDAY, adopt_over)
-    assert forecast == app.next_due == expected
+    assert app.forecast(None, MONDAY) == app.next_due == expected
 
     app.run_for(expected - MONDAY + HOUR)
     (rotated_at,) = app.rotations
@@ -125,8 +132,7 @@ def test_a_change_waits_for_the_next_cron_time_which_is_caught_up_after_downtime
     app.run(SUNDAYS)
     assert (app.rotations, app.next_due) == ([], SUNDAY + 14 * DAY)
     assert app.report.ledger.served.due_from == MONDAY - 9 * DAY
-    arguments = (app.report.target, app.report.ledger, app.existing.key, app.clock.now())
-    assert forecast_next_rotation(*arguments, adopt_over) == app.next_due
+    assert app.forecast(app.report.ledger, app.clock.now()) == app.next_due
 
     app.clock.advance(8 * DAY)
     app.run()

@@ -12,6 +12,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from rotator.config.schema import DaemonConfig
 from rotator.core.customers.settings import Customer as CustomerSettings
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.model.request import OperatorRequest
@@ -492,10 +493,16 @@ class ChangingLimitShop(AuditedShop):
             lowers_limit=self.limit < (before.key.limit or 0),
         )
         ledgers = {"app": self.year.harness.ledger("app")}
-        config = Mock(targets=[owner.application])
+        config = Mock(targets=[owner.application], daemon=DaemonConfig())
         with patch.object(add_settings, "current_time", self.context.clock.now):
             plan = add_settings.add_effects(
-                AddPlan((planned,)), config, ledgers, keys, None, usage=load_usage(self.context)
+                AddPlan((planned,)),
+                config,
+                ledgers,
+                keys,
+                None,
+                usage=load_usage(self.context),
+                max_age_records={},
             )
         for share in plan.targets[0].key_shares:
             self.done["raised" if share.is_raise else "lowered"] += 1
