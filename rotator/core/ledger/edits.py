@@ -596,7 +596,7 @@ class RecordSecretDrift:
             lost_limit=self.lost_limit or ledger.lost_limit,
             put_back=self.put_back or ledger.put_back,
             # Keep a hold that is in force: an operator may have set it concurrently.
-            hold=ledger.hold if ledger.hold and not ledger.hold.is_expired(self.at) else self.hold,
+            hold=ledger.find_active_hold(self.at) or self.hold,
             abandoned=tuple(nonce for nonce in ledger.abandoned if nonce != self.nonce),
         )
 

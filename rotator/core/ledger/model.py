@@ -633,6 +633,10 @@ class Ledger:
         """Whether the served key is an old key that another writer has put back."""
         return bool(self.served and self.put_back and self.put_back.hash == self.served.hash)
 
+    def find_active_hold(self, now: datetime) -> Hold | None:
+        """Return the hold that is in effect, or None. An expired hold stays in `hold`."""
+        return None if self.hold is None or self.hold.is_expired(now) else self.hold
+
     def find_deleted_key_spending(self, key_hash: str) -> SpendingReading | None:
         """Return the spending that was recorded when a key was deleted, or None."""
         return next((key.spending for key in self.deleted if key.hash == key_hash), None)

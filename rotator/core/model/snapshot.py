@@ -381,8 +381,8 @@ class Snapshot:
     @property
     def hold(self) -> Hold | None:
         """The hold that is in effect, or None if there is none or it has expired."""
-        hold = self.observed_ledger.ledger.hold if self.observed_ledger.ledger else None
-        return None if hold is None or hold.is_expired(self.earliest_now) else hold
+        ledger = self.observed_ledger.ledger
+        return ledger.find_active_hold(self.earliest_now) if ledger else None
 
     def select_hooks(self, event: HookEvent) -> tuple[HookInfo, ...]:
         """Return the target's hooks for one event."""
