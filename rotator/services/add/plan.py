@@ -110,7 +110,7 @@ def _list_removed_target_warnings(inventory: Inventory, plan: TargetPlan) -> Ite
     if plan.origin is not TargetOrigin.STORE:
         return
     stored = inventory.store.targets[plan.name]
-    if stored.ledger and (hold := stored.ledger.hold) and not hold.is_expired(inventory.now):
+    if stored.ledger and stored.ledger.find_active_hold(inventory.now):
         yield f"{plan.name} is still on hold: to resume rotation, run `rotator release {plan.name}`"
     for file in stored.former_files:
         own = file.digests & {stored.served_key, *stored.old_keys}

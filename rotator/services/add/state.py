@@ -33,6 +33,7 @@ from rotator.engine.storage.max_age_records import (
 from rotator.engine.storage.usage_reports import read_stored_usage
 from rotator.errors import OperatorActionRequiredError
 from rotator.ports import LedgerStore
+from rotator.services.common.clock import current_time
 from rotator.services.common.errors import ChangeRefusedError
 
 
@@ -156,7 +157,8 @@ def read_store_state(
 def _is_blank(ledger: Ledger) -> bool:
     """Return whether a target never had a key, as after a failed `add`. Its name is free again."""
     has_keys = list_application_keys(ledger)
-    return not (has_keys or ledger.claim or ledger.foreign or ledger.paused or ledger.hold)
+    hold = ledger.find_active_hold(current_time())
+    return not (has_keys or ledger.claim or ledger.foreign or ledger.paused or hold)
 
 
 def _read_former_files(store: LedgerStore, name: str) -> tuple[ObservedFile, ...]:

@@ -141,3 +141,17 @@ def test_the_preview_of_a_key_that_was_pasted_into_the_secret_matches_the_status
 
     user.wait(code=None)
     assert_matches_status(user, preview, delay=load(user.config).targets[0].policy.grace)
+
+
+def test_an_expired_hold_does_not_reserve_the_name_of_a_target_that_never_had_a_key(user):
+    user.add(user.env)
+    before = user.config.read_text()
+    user.config.write_text(f'{before}\n[[target]]\nname = "shop"\nsecret = "secret/shop"\n')
+    user.run("hold", "shop", "--why", "freeze", "--until", day(user, 2))
+    user.config.write_text(before)
+    advance(user, 3)
+
+    preview = user.add(user.write("shop/.env", user.create_key()))
+
+    assert "still on hold" not in preview
+    assert assert_matches_status(user, preview, "shop")["next_due"]
