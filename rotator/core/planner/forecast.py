@@ -10,7 +10,7 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.model.actions import Plan, UpdateLedger
 from rotator.core.model.snapshot import KeyLookupResult, ObservedSecret, ObservedValue, Snapshot
 from rotator.core.planner.drift import plan_first_ledger, plan_secret_drift
-from rotator.core.planner.plan import _plan_requested_adoption, preview_ledger_update
+from rotator.core.planner.plan import plan_requested_adoption, preview_ledger_update
 from rotator.core.planner.rotation import compute_rotation_due
 from rotator.core.rules.conditions import check_key_served_twice
 from rotator.core.scheduling.schedule import compute_scheduled_rotation
@@ -45,7 +45,7 @@ def preview_key_in_secret(snapshot: Snapshot, key: IssuedKey, *, adopts: bool = 
             is_max_age_postponed=False,
         )
         snapshot = _apply(snapshot, plan_first_ledger(snapshot) or plan_secret_drift(snapshot))
-    return _apply(snapshot, _plan_requested_adoption(snapshot)) if adopts else snapshot
+    return _apply(snapshot, plan_requested_adoption(snapshot)) if adopts else snapshot
 
 
 def _apply(snapshot: Snapshot, plan: Plan | None) -> Snapshot:

@@ -251,7 +251,7 @@ def _choose_plan(snapshot: Snapshot) -> Plan:
     if snapshot.request is not None and snapshot.request.rollback is not None:
         return plan_rollback(snapshot, snapshot.request.rollback)
     if snapshot.request is not None and snapshot.request.adopt:
-        return _plan_requested_adoption(snapshot)
+        return plan_requested_adoption(snapshot)
     if snapshot.request is not None and snapshot.request.deliver:
         return Plan(Reason.NOT_DUE)
     return _plan_routine_work(snapshot)
@@ -372,7 +372,7 @@ def _plan_orphaned_keys(snapshot: Snapshot) -> Plan | None:
     return Plan(reason, FenceSecret(build_claim(snapshot, ClaimKind.FENCE, reason), edit))
 
 
-def _plan_requested_adoption(snapshot: Snapshot) -> Plan:
+def plan_requested_adoption(snapshot: Snapshot) -> Plan:
     """Return the plan for `rotator adopt`: keep the served key, and restart an overdue schedule.
 
     The drift step adopts every key of the account automatically, and for this request it has also
