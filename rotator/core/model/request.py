@@ -121,6 +121,8 @@ class OperatorRequest:
         is False while the request has no baseline, or while no key is served.
         """
         served = ledger.served
+        if self.published_keys and ledger.serves_put_back_key and served and served.compromised:
+            return False  # another writer has undone the rotation, possibly with an earlier leak
         if self.single_key and self.baseline is not None:
             return served is not None and served.hash != self.baseline.served_hash
         if self.baseline is None or served is None or served.claimed_at is None:

@@ -435,11 +435,12 @@ def _plan_revocation_before_repair(snapshot: Snapshot, repair: Plan) -> Plan | N
     """Plan to disable leaked old keys before a put-back is repaired, or return None.
 
     A fast writer undoes every repair, so those keys would never get their turn. After a failure,
-    the repair comes first again, because the disable may be what keeps failing.
+    the repair comes first again, because the disable may be what keeps failing. It also comes
+    first for a command, which ends as soon as the leaked keys are disabled.
     """
     ledger = snapshot.ledger
     has_leaked_key = any(key.compromised and key.disabled_at is None for key in ledger.retiring)
-    if not (ledger.serves_put_back_key and has_leaked_key) or ledger.failure is not None:
+    if not (ledger.serves_put_back_key and has_leaked_key) or ledger.failure or snapshot.request:
         return None
     revocation = plan_retirement(snapshot, blocker=Finding(repair.reason))
     return revocation if revocation.action is not None or revocation.needs else None

@@ -36,6 +36,7 @@ from rotator.core.planner.emergency import (
     has_unrecorded_replacement,
 )
 from rotator.core.reasons import Reason
+from rotator.core.rules.desired_state import is_compromised
 from rotator.core.rules.renames import AddFormerKeys, AddLeakedFormerKeys
 from rotator.core.target import Target
 from rotator.engine.context import Context
@@ -176,14 +177,14 @@ class _EmergencyRotation:
         """
         operation = self._operation
         if (ledger := ledger_if_rotated(report)) is None:
+            reason = report.plan.reason if report.plan is not None else None
             if report.ledger is not None:
                 self._rotated_ledger = None  # another writer may have undone the rotation
-            if report.ledger is not None and report.ledger.is_suspended_or_ended():
-                return self._check_deactivated(report, report.ledger)
+                if report.ledger.is_suspended_or_ended() or reason is Reason.CONTESTED:
+                    return self._check_unreplaced(report, report.ledger)
             # The command may have to wait for a missing key, which must not keep old keys working.
-            is_missing = report.plan is not None and report.plan.reason is Reason.WRONG_ACCOUNT
             if (
-                is_missing
+                reason is Reason.WRONG_ACCOUNT
                 and report.ledger
                 and report.request
                 and self._flag(_keys_to_disable(report.ledger, report.request))
@@ -266,8 +267,8 @@ class _EmergencyRotation:
             warnings += filter(None, [describe_working_keys(self._follow_up_context, ledger)])
         return replace(outcome, keys=hashes, detail=outcome.detail or "; ".join(warnings))
 
-    def _check_deactivated(self, report: ReconcileReport, ledger: Ledger) -> Outcome | None:
-        """Finish the emergency for a suspended or ended target, which gets no new key.
+    def _check_unreplaced(self, report: ReconcileReport, ledger: Ledger) -> Outcome | None:
+        """Finish the emergency for a target that is deactivated, or whose rotations were undone.
 
         Its leaked keys are replaced in the other targets that serve them, and flagged in their
         ledgers. Returns the outcome, or None to reconcile again.
@@ -469,14 +470,15 @@ def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
     with suppress(ServiceError):  # without hashes, the advice asks the operator for the key itself
         snapshot = observe_with_value(operation.context, operation.target).snapshot
         keys = find_exposed_keys(snapshot)
+        if outcome.reason is Reason.CONTESTED:  # the key that was displaced last is new
+            keys = tuple(key for key in keys if is_compromised(snapshot, key))
         if has_unrecorded_replacement(snapshot):
             explanation = "although the secret contains a replacement"
         if not keys:
             return outcome
     warning = f"the leaked key was not disabled and may still work, {explanation}"
     if outcome.reason is Reason.CONTESTED:
-        warning = "the leaked key is back in the secret, and may still work"
-        keys = keys[:1]  # The key that it displaced is new.
+        warning = "a leaked key is back in the secret, so either it still works or requests fail"
     return replace(outcome, detail=f"{warning}: {cause}. {format_forced_stop_advice(keys)}")
 
 

@@ -36,7 +36,7 @@ def confirm_published(
 ) -> Outcome:
     """Check that the secret contains the ledger's served key, and return the outcome.
 
-    The secret is read again only if the report does not contain its value.
+    The secret is read again only if the report does not contain its value, or after a put-back.
 
     On success, the outcome's detail has the warnings about the delivery, attachments, the limit and
     inherited settings. The last of these are removed from the fleet, so that they are reported once.
@@ -57,7 +57,7 @@ def confirm_published(
         return Outcome(target.name, ResultCode.FAILED, old_hash, served.hash, None, reason, detail)
 
     observed = report.snapshot.secret if report is not None and report.snapshot else None
-    if observed is not None and observed.value is not None:
+    if observed is not None and observed.value is not None and ledger.put_back is None:
         version = observed.version
         digest = observed.value.sha256
     else:

@@ -104,11 +104,11 @@ def check_blocked(
         return failure_outcome(operation, report, old_hash) if is_final else None
     if plan is None or plan.reason in (Reason.CLAIMED, Reason.BACKING_OFF):
         return None
+    if is_emergency and plan.action is not None:
+        return None  # the remaining steps were only postponed, and may disable a leaked key
     for finding in plan.findings:
         if finding.reason is Reason.LEFT_BEHIND:
             continue  # concerns a former path of the target, and does not prevent a rotation
-        if finding.reason is Reason.CONTESTED and plan.action is not None:
-            continue  # the action was only postponed, and may be the disabling of a leaked key
         if finding.attention or finding.reason in SKIP_REASONS:
             is_skipped = finding.reason in SKIP_REASONS and (
                 request is None or not request.names_target

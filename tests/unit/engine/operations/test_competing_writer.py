@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from rotator.core.ledger.edits import MarkCompromised
+from rotator.core.ledger.edits import CLEAR_FAILURE, MarkCompromised
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
@@ -18,14 +18,17 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from tests.support.engine.harness import PATH, EngineHarness, operation, target
 from tests.support.fakes.faults import Kind, nth
+from tests.unit.engine.operations.emergencies import OTHER
 
 
 class Race(EngineHarness):
     """A target with two old keys, and a writer that acts before each call with a given name."""
 
-    def __init__(self, before: str = "openrouter.get", put_backs: float = inf) -> None:
-        super().__init__()
+    def __init__(self, before: str = "openrouter.get", put_backs: float = inf, peers=()) -> None:
+        super().__init__(targets=(target(), *peers))
+        self.vault.put(OTHER, {"OTHER": "stays"})
         self.run()
+        self.oldest_copy = self.vault.current(PATH)
         for _ in range(2):
             self.run(request=OperatorRequest())
         self.clock.advance(timedelta(hours=1))
@@ -40,7 +43,7 @@ class Race(EngineHarness):
 
         def write(service, name, is_write):
             check_call(service, name, is_write)
-            is_replaced = self.served_hash() != self.leaked
+            is_replaced = self.served_hash() not in (self.leaked, self.old_keys[0])
             if f"{service}.{name}" == before and is_replaced and self.put_backs:
                 self.put_backs -= 1
                 self.exempt_keys.add(self.served_hash())  # the next emergency rotation disables it
@@ -96,7 +99,7 @@ def test_before_it_gives_up_it_disables_the_other_keys(is_held) -> None:
         place_hold(operation(race.context, target()), "freeze")
     outcome = race.rotate_compromised()
     assert race.list_working_old_keys() == []
-    assert outcome.detail.startswith("the leaked key is back in the secret, and may still work")
+    assert outcome.detail.startswith("a leaked key is back in the secret")
     assert f"`echo {race.leaked} | rotator leaked --yes`" in outcome.detail
 
 
@@ -164,3 +167,50 @@ def test_without_a_put_back_an_interrupted_emergency_publishes_before_it_disable
     race.run()
     calls = race.faults.calls
     assert calls.index("vault.write") < calls.index("openrouter.disable")
+
+
+@COMMANDS
+@pytest.mark.parametrize("put_backs", [1, inf])
+def test_a_key_of_an_earlier_leak_is_not_reported_as_the_new_key(command, put_backs) -> None:
+    race = Race("vault.read", put_backs)
+    race.copy = race.oldest_copy
+    stop_leak(operation(race.context, target()), race.old_keys[0])
+    outcome = command(race)
+    assert outcome.is_success is race.account.accepts(race.served_hash()) is (put_backs == 1)
+    assert outcome.new != race.old_keys[0]
+    assert not race.account.accepts(race.leaked)
+
+
+def test_a_key_that_has_not_leaked_keeps_working_if_it_is_put_back() -> None:
+    race = Race("vault.read", put_backs=1)
+    race.copy = race.oldest_copy
+    race.stop_leak()
+    assert race.list_working_old_keys() == race.old_keys
+    assert not race.account.accepts(race.leaked)
+
+
+def test_the_revocation_of_an_old_key_also_repairs_a_put_back() -> None:
+    race = interrupt_emergency()
+    edit_ledger(race.context, target(), CLEAR_FAILURE)
+    stop_leak(operation(race.context, target()), race.old_keys[0])
+    assert race.served_hash() != race.leaked
+
+
+def test_before_it_gives_up_it_replaces_a_shared_key_in_the_other_target() -> None:
+    race = Race("vault.read", peers=(target("other", path=OTHER),))
+    race.vault.put(OTHER, race.copy)
+    race.run(full=True)
+    race.copy = race.oldest_copy
+    assert race.rotate_compromised().reason is Reason.CONTESTED
+    assert race.account.accepts(race.served_hash(OTHER))
+    assert not race.account.accepts(race.leaked)
+
+
+@COMMANDS
+def test_after_one_put_back_the_secret_is_read_again_before_a_success(command) -> None:
+    race = Race("vault.list_ledgers", put_backs=0)
+    race.run(request=OperatorRequest())
+    race.exempt_keys.add(race.served_hash())
+    race.vault.put(PATH, race.copy)
+    race.put_backs = 1
+    assert (command(race).reason, race.put_backs) == (Reason.FIELD_CHANGED, 0)
