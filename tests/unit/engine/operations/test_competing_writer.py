@@ -171,13 +171,14 @@ def test_without_a_put_back_an_interrupted_emergency_publishes_before_it_disable
 
 @COMMANDS
 @pytest.mark.parametrize("put_backs", [1, inf])
-def test_a_key_of_an_earlier_leak_is_not_reported_as_the_new_key(command, put_backs) -> None:
-    race = Race("vault.read", put_backs)
+@pytest.mark.parametrize("before", ["vault.read", "openrouter.get"])
+def test_a_key_of_an_earlier_leak_is_not_reported_as_the_new_key(command, before, put_backs):
+    race = Race(before, put_backs)
     race.copy = race.oldest_copy
     stop_leak(operation(race.context, target()), race.old_keys[0])
     outcome = command(race)
     assert outcome.is_success is race.account.accepts(race.served_hash()) is (put_backs == 1)
-    assert outcome.new != race.old_keys[0]
+    assert outcome.reason is (None if put_backs == 1 else Reason.CONTESTED)
     assert not race.account.accepts(race.leaked)
 
 
