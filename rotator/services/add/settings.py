@@ -18,10 +18,11 @@ from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.expiry import compute_new_key_expiry
-from rotator.core.model.snapshot import Snapshot
+from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.planner.forecast import forecast_next_rotation, preview_key_in_secret
 from rotator.core.planner.key_records import build_served_key
 from rotator.core.planner.limit_preview import build_preview_snapshot, preview_served_key
+from rotator.core.rules.renames import build_inherited_ledger
 from rotator.core.spending.cutoff import describe_cutoff, estimate_daily_spend
 from rotator.core.spending.exemptions import (
     describe_exemption,
@@ -34,10 +35,7 @@ from rotator.core.spending.limit_in_force import check_higher_limit, check_lower
 from rotator.core.spending.limits import build_configured_budget
 from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import NEVER_RESETS, KeySettings, Target
-from rotator.engine.storage.max_age_records import (
-    MaxAgeRecord,
-    apply_max_age_record,
-)
+from rotator.engine.storage.max_age_records import MaxAgeRecord, apply_max_age_record
 from rotator.services.add.key_files import find_same_file
 from rotator.services.add.model import (
     AddPlan,
@@ -201,7 +199,7 @@ def add_effects(
             served_by_peers={key_hash: frozenset(others & configured.keys())},
         )
         snapshot = apply_max_age_record(snapshot, max_age_records.get(owner, {}))
-        next_rotation = _forecast_rotation(planned, snapshot)
+        next_rotation = _forecast_rotation(planned, snapshot, owner)
         result = replace(planned, other_files=tuple(files), next_rotation=next_rotation)
         if planned.key is not None:
             snapshot = preview_served_key(snapshot, planned.key, keys, usage)
@@ -217,7 +215,10 @@ def add_effects(
     return replace(plan, targets=tuple(targets), warnings=tuple(warnings))
 
 
-def _forecast_rotation(plan: TargetPlan, snapshot: Snapshot) -> datetime | None:
+def _forecast_rotation(plan: TargetPlan, snapshot: Snapshot, owner: str) -> datetime | None:
+    if owner != plan.name:
+        ledger = build_inherited_ledger(snapshot.ledger, snapshot.now)
+        snapshot = replace(snapshot, observed_ledger=ObservedLedger(0, None, ledger))
     key = plan.key
     if plan.creates_key:
         replaced = build_served_key(snapshot, key) if key else None

@@ -26,10 +26,7 @@ from rotator.engine.observation.ledgers import (
 )
 from rotator.engine.storage.delivery_records import read_delivery_record
 from rotator.engine.storage.liveness import read_last_run
-from rotator.engine.storage.max_age_records import (
-    MaxAgeRecord,
-    read_max_age_record,
-)
+from rotator.engine.storage.max_age_records import MaxAgeRecord, read_max_age_record
 from rotator.engine.storage.usage_reports import read_stored_usage
 from rotator.errors import OperatorActionRequiredError
 from rotator.ports import LedgerStore

@@ -20,10 +20,7 @@ from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
-from rotator.engine.storage.max_age_records import (
-    MaxAgeRecord,
-    read_max_age_record,
-)
+from rotator.engine.storage.max_age_records import MaxAgeRecord, read_max_age_record
 from rotator.engine.storage.usage_reports import read_stored_usage
 from rotator.errors import RejectedError, RotatorError, UnauthorizedError, UnreadableSecretError
 from rotator.services.add.config_edit import apply_plan

@@ -6,11 +6,13 @@ import re
 import subprocess
 import sys
 from contextlib import closing, suppress
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
 import hvac
 
+from rotator.adapters.clock import SystemClock
 from tests.support.docs.guides import block_with
 from tests.support.scenarios.existing_keys import make_key, record_of
 from tests.support.servers.vault_server import VaultServer
@@ -136,3 +138,19 @@ def test_the_printed_command_appends_with_the_mounts_and_refuses_a_json_policy(
         assert path in policy
     for page in ("changes.md", "install-kubernetes.md"):
         assert command.partition(") && ")[2] in block_with(page, "vault policy read")
+
+
+def test_an_overdue_key_under_a_new_name_is_dated_as_in_the_status(stand: Stand, monkeypatch):
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    stand.path.write_text(re.sub(r"adopt_over = .*", "", stand.path.read_text()))
+    stand.put(stand.make_key(), "shop")
+    stand.call("add", "secret/apps/shop", "--yes")
+    stand.call("run", "--once")
+    assert stand.call("remove", "shop", "--yes").exit_code == 0
+    stand.times.shift += timedelta(days=40)
+
+    added = stand.call("add", "secret/apps/shop", "--name", "store", "--yes")
+
+    stand.call("run", "--once")
+    (status,) = stand.document("status", "store")["targets"]
+    assert f"is due on {status['next_due'][:10]}" in added.output
