@@ -6,7 +6,7 @@ failure is not stored as a read, because 0.10.0 would take it for proof that the
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import ClassVar
@@ -50,12 +50,11 @@ class RecordActivityRead:
             ActivityTime.LAST_FAILURE: self.at if has_failed else None,
             ActivityTime.HIDDEN_USE: self.hidden_use,
         }
-        extensions = dict(ledger.extensions or {})
         for name, at in times.items():
             seconds = at.timestamp() if at is not None else None
-            extensions[name.value] = {**_get_entry(ledger, name), self.polled.hash: seconds}
-        ledger = replace(ledger.with_retiring_key(self.polled), extensions=extensions)
-        return prune_activity_times(ledger)
+            entry = {**_get_entry(ledger, name), self.polled.hash: seconds}
+            ledger = ledger.with_extension(name.value, entry)
+        return prune_activity_times(ledger.with_retiring_key(self.polled))
 
 
 def get_activity_time(ledger: Ledger, name: ActivityTime, key_hash: str) -> datetime | None:
@@ -67,16 +66,14 @@ def get_activity_time(ledger: Ledger, name: ActivityTime, key_hash: str) -> date
 def prune_activity_times(ledger: Ledger) -> Ledger:
     """Return the ledger with only the valid times of its enabled old keys."""
     enabled = {key.hash for key in ledger.retiring if key.disabled_at is None}
-    extensions = dict(ledger.extensions or {})
     for name in ActivityTime:
-        extensions.pop(name, None)
-        if kept := {key: at for key, at in _get_entry(ledger, name).items() if key in enabled}:
-            extensions[name.value] = kept
-    return replace(ledger, extensions=extensions or None)
+        kept = {key: at for key, at in _get_entry(ledger, name).items() if key in enabled}
+        ledger = ledger.with_extension(name.value, None).with_extension(name.value, kept or None)
+    return ledger
 
 
 def _get_entry(ledger: Ledger, name: ActivityTime) -> dict[str, float]:
-    stored = (ledger.extensions or {}).get(name)
+    stored = ledger.get_extension(name)
     if not isinstance(stored, dict):
         return {}
     return {

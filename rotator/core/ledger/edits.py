@@ -79,14 +79,7 @@ def is_disable_unconfirmed(ledger: Ledger, key: str) -> bool:
 
     The key may then have worked long after `Deactivation.at`, so its quarantine has not begun.
     """
-    return (ledger.extensions or {}).get(_UNCONFIRMED_DISABLE) == key
-
-
-def _set_unconfirmed_disable(ledger: Ledger, key: str | None) -> Ledger:
-    extensions = {**(ledger.extensions or {}), _UNCONFIRMED_DISABLE: key}
-    if key is None:
-        del extensions[_UNCONFIRMED_DISABLE]
-    return replace(ledger, extensions=extensions or None)
+    return ledger.get_extension(_UNCONFIRMED_DISABLE) == key
 
 
 def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledger:
@@ -368,7 +361,7 @@ class AcquireClaim:
         if self.claim.key is not None and self.claim.kind is ClaimKind.DISABLE:
             if ledger.served is not None and ledger.served.hash == self.claim.key:
                 ledger = replace(ledger, served=replace(ledger.served, disable_claimed=True))
-                return _set_unconfirmed_disable(ledger, self.claim.key)
+                return ledger.with_extension(_UNCONFIRMED_DISABLE, self.claim.key)
             # A new disable means that the key works now, whatever was recorded earlier.
             still_enabled = {"disabled_at": None, "enabled_by_hand": False}
             return _update_retiring_key(
@@ -707,7 +700,7 @@ class RecordKeyDisabled:
         failure = _get_remaining_failure(ledger, ledger.find_retiring_key(self.key))
         ledger = replace(ledger, claim=None, failure=failure)
         if is_disable_unconfirmed(ledger, self.key):
-            ledger = _set_unconfirmed_disable(ledger, None)
+            ledger = ledger.with_extension(_UNCONFIRMED_DISABLE, None)
         served, paused = ledger.served, ledger.paused
         if paused is not None and served is not None and served.hash == self.key:
             paused = replace(paused, at=max(paused.at, self.at))
@@ -947,7 +940,7 @@ class SetDeactivation:
         if deactivation is not None and previous is not None and previous.locked:
             deactivation = replace(deactivation, locked=True)
         if deactivation is None:
-            ledger = _set_unconfirmed_disable(ledger, None)
+            ledger = ledger.with_extension(_UNCONFIRMED_DISABLE, None)
         return replace(ledger, paused=deactivation)
 
 

@@ -7,7 +7,7 @@ an entry of `Ledger.extensions`, by the key's hash.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from typing import Any, ClassVar
 
 from rotator.core.keys.model import IssuedKey, KeyLimit
@@ -53,13 +53,11 @@ def prune_expected_limits(ledger: Ledger) -> Ledger:
 
 
 def _get_entries(ledger: Ledger) -> dict[str, Any]:
-    stored = (ledger.extensions or {}).get(_EXPECTED_LIMITS)
+    stored = ledger.get_extension(_EXPECTED_LIMITS)
     return stored if isinstance(stored, dict) else {}
 
 
 def _with_entries(ledger: Ledger, entries: Mapping[str, Any]) -> Ledger:
-    extensions = dict(ledger.extensions or {})
-    extensions.pop(_EXPECTED_LIMITS, None)
-    if kept := {key: entry for key, entry in entries.items() if ledger.tracks_key(key)}:
-        extensions[_EXPECTED_LIMITS] = kept
-    return replace(ledger, extensions=extensions or None)
+    kept = {key: entry for key, entry in entries.items() if ledger.tracks_key(key)}
+    cleared = ledger.with_extension(_EXPECTED_LIMITS, None)
+    return cleared.with_extension(_EXPECTED_LIMITS, kept or None)

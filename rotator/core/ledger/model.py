@@ -637,6 +637,18 @@ class Ledger:
         """Return the hold that is in effect, or None. An expired hold stays in `hold`."""
         return None if self.hold is None or self.hold.is_expired(now) else self.hold
 
+    def get_extension(self, name: str) -> object:
+        """Return an entry of `extensions`, or None. The caller must validate the stored value."""
+        return (self.extensions or {}).get(name)
+
+    def with_extension(self, name: str, value: object) -> Ledger:
+        """Return the ledger with an entry of `extensions` set, or removed if `value` is None."""
+        entries = {**(self.extensions or {}), name: value}
+        if value is None:
+            del entries[name]
+        extensions = entries or None  # releases before 0.8.0 reject even an empty mapping
+        return self if extensions == self.extensions else replace(self, extensions=extensions)
+
     def find_deleted_key_spending(self, key_hash: str) -> SpendingReading | None:
         """Return the spending that was recorded when a key was deleted, or None."""
         return next((key.spending for key in self.deleted if key.hash == key_hash), None)

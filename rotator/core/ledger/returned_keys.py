@@ -6,8 +6,6 @@ pass for an unmanaged key, or be adopted after a put-back.
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from rotator.core.ledger.model import Ledger
 
 _RETURNED_KEYS = "returned_keys"
@@ -16,11 +14,11 @@ _MAX_RETURNED_KEYS = 20
 
 def list_returned_keys(ledger: Ledger | None) -> tuple[str, ...]:
     """Return the keys' hashes, the oldest first."""
-    stored = (ledger.extensions or {}).get(_RETURNED_KEYS) if ledger is not None else None
+    stored = ledger.get_extension(_RETURNED_KEYS) if ledger is not None else None
     return tuple(map(str, stored)) if isinstance(stored, list) else ()
 
 
 def with_returned_key(ledger: Ledger, key_hash: str) -> Ledger:
     others = (other for other in list_returned_keys(ledger) if other != key_hash)
     hashes = [*others, key_hash][-_MAX_RETURNED_KEYS:]
-    return replace(ledger, extensions={**(ledger.extensions or {}), _RETURNED_KEYS: hashes})
+    return ledger.with_extension(_RETURNED_KEYS, hashes)

@@ -9,7 +9,7 @@ configurations would each see a change at every turn, and postpone the rotation 
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import ClassVar
 
@@ -42,17 +42,18 @@ class RecordSchedule:
 
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the ledger with the schedule, and without the change of a key that was replaced."""
-        extensions = {**(ledger.extensions or {}), _SCHEDULE: _describe(self.policy)}
-        extensions.pop(_CHANGED_AT, None)
+        edited = ledger.with_extension(_SCHEDULE, _describe(self.policy))
+        edited = edited.with_extension(_CHANGED_AT, None)
         changed_at = find_schedule_change(ledger, self.policy, self.at)
         if changed_at is not None and ledger.served is not None:
-            extensions[_CHANGED_AT] = {ledger.served.hash: changed_at.isoformat()}
-        return ledger if extensions == ledger.extensions else replace(ledger, extensions=extensions)
+            change = {ledger.served.hash: changed_at.isoformat()}
+            edited = edited.with_extension(_CHANGED_AT, change)
+        return ledger if edited == ledger else edited
 
 
 def get_stored_schedule(ledger: Ledger) -> str | None:
     """Return the schedule's text, or None if only versions before 0.11.0 have written the ledger."""
-    stored = (ledger.extensions or {}).get(_SCHEDULE)
+    stored = ledger.get_extension(_SCHEDULE)
     return stored if isinstance(stored, str) else None
 
 
@@ -72,10 +73,11 @@ def find_schedule_change(ledger: Ledger, policy: RotationPolicy, now: datetime) 
 
 
 def _get_recorded_change(ledger: Ledger) -> datetime | None:
-    if ledger.served is None:
+    stored = ledger.get_extension(_CHANGED_AT)
+    if ledger.served is None or not isinstance(stored, dict):
         return None
     try:
-        return parse_timestamp((ledger.extensions or {})[_CHANGED_AT][ledger.served.hash])
+        return parse_timestamp(stored[ledger.served.hash])
     except (KeyError, TypeError, ValueError):
         return None
 

@@ -17,7 +17,12 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.rules.drain_activity import is_use_after
-from rotator.core.rules.spending_readings import REVOKED_IN_USE, apply_reading, is_idleness_expected
+from rotator.core.rules.spending_readings import (
+    apply_reading,
+    is_idleness_expected,
+    is_unreported,
+    mark_reported,
+)
 from rotator.core.rules.switching import (
     LATE_USE_REPORTED_FOR,
     list_newer_old_keys,
@@ -87,7 +92,7 @@ def check_unused_successor(snapshot: Snapshot) -> Finding | None:
         return None
     ledger = snapshot.ledger
     old_keys = (*ledger.retiring, *ledger.deleted)
-    entry = next((key for key in old_keys if _is_unreported(ledger, key.hash)), None)
+    entry = next((key for key in old_keys if is_unreported(ledger, key.hash)), None)
     if entry is None or snapshot.is_key_valid(entry.hash) or is_idleness_expected(snapshot, entry):
         return None
     idle = min(snapshot.listing.started_at, snapshot.earliest_now) - entry.since
@@ -106,11 +111,6 @@ def check_unused_successor(snapshot: Snapshot) -> Finding | None:
 
 def build_reported_edit(ledger: Ledger | None, key_hash: str | None) -> edits.SetFields | None:
     """Return the edit after which `check_unused_successor` ignores a key, if one is needed now."""
-    if ledger is None or ledger.claim is not None or not _is_unreported(ledger, key_hash):
+    if ledger is None or ledger.claim is not None or not is_unreported(ledger, key_hash):
         return None
-    extensions = {**(ledger.extensions or {}), REVOKED_IN_USE: {key_hash: False}}
-    return edits.SetFields("look", {"extensions": extensions})
-
-
-def _is_unreported(ledger: Ledger, key_hash: str | None) -> bool:
-    return (ledger.extensions or {}).get(REVOKED_IN_USE) == {key_hash: True}
+    return edits.SetFields("look", {"extensions": mark_reported(ledger, key_hash).extensions})

@@ -153,10 +153,18 @@ def _note_revocation(snapshot: Snapshot, entry: RetiringKey, ledger: Ledger) -> 
     recent_amount = spent.weekly if spent.daily is None else spent.daily
     if not recent_amount or is_idleness_expected(snapshot, entry):
         return ledger
-    extensions = ledger.extensions or {}
-    if extensions.get(REVOKED_IN_USE) == {entry.hash: False}:
+    if ledger.get_extension(REVOKED_IN_USE) == {entry.hash: False}:
         return ledger  # the key was reported, and then written back into the secret
-    return replace(ledger, extensions={**extensions, REVOKED_IN_USE: {entry.hash: True}})
+    return ledger.with_extension(REVOKED_IN_USE, {entry.hash: True})
+
+
+def is_unreported(ledger: Ledger, key_hash: str | None) -> bool:
+    """Return whether a key was revoked in use, and `cut_off` has not reported it yet."""
+    return ledger.get_extension(REVOKED_IN_USE) == {key_hash: True}
+
+
+def mark_reported(ledger: Ledger, key_hash: str | None) -> Ledger:
+    return ledger.with_extension(REVOKED_IN_USE, {key_hash: False})
 
 
 def is_idleness_expected(snapshot: Snapshot, entry: RetiringKey) -> bool:

@@ -56,7 +56,7 @@ class ConfirmLimit:
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the ledger with this confirmation in place of any other."""
         entry = [self.key, self.settings.limit, self.settings.limit_reset]
-        return replace(ledger, extensions={**(ledger.extensions or {}), _CONFIRMED_LIMIT: entry})
+        return ledger.with_extension(_CONFIRMED_LIMIT, entry)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,9 +76,8 @@ class EndExemptions:
             replace(key, limit_kept=False) if key.hash in self.keys else key
             for key in ledger.retiring
         )
-        extensions = dict(ledger.extensions or {})
-        extensions.pop(_CONFIRMED_LIMIT, None)
-        return replace(ledger, served=served, retiring=retiring, extensions=extensions or None)
+        ledger = ledger.with_extension(_CONFIRMED_LIMIT, None)
+        return replace(ledger, served=served, retiring=retiring)
 
 
 def needs_exemption(snapshot: Snapshot, served: ServedKey, key: IssuedKey) -> bool:

@@ -549,3 +549,15 @@ def test_adoption_restarts_a_keys_age_unless_another_key_is_served_by_then() -> 
     assert stored_ledger.served.due_from == NOW
     other = ledger(served=served(B))
     assert edits.AdoptServedKey(A, NOW).apply(other) == other
+
+
+def test_an_extension_is_changed_without_touching_the_others() -> None:
+    stored = ledger().with_extension("ours", 1).with_extension("unknown", [])
+    assert stored.with_extension("ours", False).get_extension("ours") is False
+    assert stored.with_extension("ours", None).extensions == {"unknown": []}
+    assert stored.with_extension("ours", 1) is stored
+
+
+def test_a_ledger_without_its_last_extension_has_no_empty_mapping() -> None:
+    stored = replace(ledger(), extensions={"ours": 1})
+    assert stored.with_extension("ours", None).extensions is None
