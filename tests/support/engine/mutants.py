@@ -549,14 +549,14 @@ def create_sent_again(patch: Patch) -> None:
 
 
 def grace_from_the_mint(patch: Patch) -> None:
-    original = edits._retire_served_key
+    original = edits.served._retire_served_key
 
     def retire_served(ledger: Ledger, **kwargs: Any) -> Ledger:
         if isinstance(ledger.served, ServedKey):
             kwargs["since"] = ledger.served.minted_at
         return original(ledger, **kwargs)
 
-    patch.setattr(edits, "_retire_served_key", retire_served)
+    patch.setattr(edits.served, "_retire_served_key", retire_served)
 
 
 def zero_limit_as_null(patch: Patch) -> None:

@@ -1,0 +1,312 @@
+"""Edits that take a retiring key through its grace period, quarantine and deletion."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import ClassVar
+
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.ledger.activity_reads import prune_activity_times
+from rotator.core.ledger.edits.base import (
+    CLEARED_GRACE_FIELDS,
+    UNCONFIRMED_DISABLE,
+    is_disable_unconfirmed,
+    restart_grace,
+    update_retiring_key,
+)
+from rotator.core.ledger.model import (
+    MAX_DELETED_KEYS,
+    FailureRecord,
+    Ledger,
+    RemovalMode,
+    RetiringKey,
+    SpendingReading,
+)
+from rotator.core.reasons import Reason
+from rotator.core.target import SecretRef
+
+
+@dataclass(frozen=True, slots=True)
+class AbandonAttempt:
+    """Abandon an attempt whose key certainly was never served, and release the claim.
+
+    Attributes:
+        nonce: the attempt's nonce.
+        key: the retiring entry for the attempt's key, if a key was created.
+        failure: the failure to record, if any.
+    """
+
+    audit_name: ClassVar[str] = "abandon"
+
+    nonce: str
+    key: RetiringKey | None = None
+    failure: FailureRecord | None = None
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the nonce abandoned, no claim, and any failure and created key."""
+        ledger = replace(
+            ledger.with_abandoned_nonce(self.nonce),
+            claim=None,
+            failure=self.failure or ledger.failure,
+        )
+        return ledger.with_retiring_key(self.key) if self.key is not None else ledger
+
+
+@dataclass(frozen=True, slots=True)
+class AddRetiringKeys:
+    """Start retiring keys that the ledger did not track, and release the claim.
+
+    Attributes:
+        keys: the new entries, each with a full grace period.
+        failure: the failure to record, if any.
+    """
+
+    audit_name: ClassVar[str] = "retire_keys"
+
+    keys: tuple[RetiringKey, ...]
+    failure: FailureRecord | None = None
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the untracked keys retiring, no claim, and any new failure."""
+        for key in self.keys:
+            if not ledger.tracks_key(key.hash):
+                ledger = ledger.with_retiring_key(key)
+        return replace(ledger, claim=None, failure=self.failure or ledger.failure)
+
+
+def _get_remaining_failure(ledger: Ledger, entry: RetiringKey | None) -> FailureRecord | None:
+    """Return the failure that stays recorded after a key is disabled or deleted, or None.
+
+    Such a step normally clears the failure and its backoff. It does not if it only cleaned up after
+    a failed rotation, or if a leaked key is still served. It also stays if `entry` is None, which
+    means that the key is not a retiring key.
+    """
+    serves_leaked_key = ledger.served is not None and ledger.served.compromised
+    return ledger.failure if entry is None or entry.never_served or serves_leaked_key else None
+
+
+@dataclass(frozen=True, slots=True)
+class RecordKeyDisabled:
+    """Record that a key is disabled, start its quarantine and release the claim."""
+
+    audit_name: ClassVar[str] = "disabled"
+
+    key: str
+    at: datetime
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with a retiring key in quarantine, no claim, and normally no failure.
+
+        For the served key of a deactivated target, the result records that rotator disabled it.
+        """
+        failure = _get_remaining_failure(ledger, ledger.find_retiring_key(self.key))
+        ledger = replace(ledger, claim=None, failure=failure)
+        if is_disable_unconfirmed(ledger, self.key):
+            ledger = ledger.with_extension(UNCONFIRMED_DISABLE, None)
+        served, paused = ledger.served, ledger.paused
+        if paused is not None and served is not None and served.hash == self.key:
+            paused = replace(paused, at=max(paused.at, self.at))
+            served = replace(served, disable_claimed=True)
+            ledger = replace(ledger, paused=paused, served=served, failure=None)
+        ledger = update_retiring_key(
+            ledger, self.key, disabled_at=self.at, enabled_by_hand=False, **CLEARED_GRACE_FIELDS
+        )
+        return prune_activity_times(ledger)
+
+
+@dataclass(frozen=True, slots=True)
+class ClearPendingDisable:
+    """Clear the served key's `disable_claimed` flag, once no disable request can be in flight.
+
+    From then on, a disable of the key counts as manual, and rotator does not undo it.
+    """
+
+    audit_name: ClassVar[str] = "no_longer_threatened"
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the flag cleared; unchanged if no key is served."""
+        served = ledger.served
+        return replace(ledger, served=replace(served, disable_claimed=False)) if served else ledger
+
+
+def _add_deleted_spending(
+    ledger: Ledger, spending: SpendingReading, *, counts_against_limit: bool
+) -> Ledger:
+    """Return the ledger with a deleted key's spending in `deleted_spending` or `uncounted`.
+
+    The spending goes to `uncounted` if it was exempt from the limit. Exempt spending from before
+    the current week and month no longer affects a periodic limit, so it is merged into
+    `deleted_spending`, unless a lifetime limit could then count it.
+    """
+    counted, uncounted, now = ledger.deleted_spending, ledger.uncounted, spending.seen_at
+    periods_start = min(
+        get_limit_period_start("weekly", now), get_limit_period_start("monthly", now)
+    )
+    terms = ledger.served.terms if ledger.served is not None else None
+    has_lifetime_limit = terms is not None and terms.limit is not None and terms.limit_reset is None
+    may_merge = not (ledger.whole_life or has_lifetime_limit)
+    if may_merge and uncounted is not None and uncounted.seen_at < periods_start:
+        counted, uncounted = _add_readings(uncounted, counted), None
+    if counts_against_limit:
+        return replace(
+            ledger, deleted_spending=_add_readings(counted, spending), uncounted=uncounted
+        )
+    return replace(ledger, deleted_spending=counted, uncounted=_add_readings(uncounted, spending))
+
+
+def _add_readings(
+    first: SpendingReading | None, second: SpendingReading | None
+) -> SpendingReading | None:
+    """Add two readings as of the later one's time. If either is None, return the other."""
+    if first is None or second is None:
+        return first or second
+    # Keys are not always deleted in the order of their last readings. A sum with the earlier time
+    # could appear to belong to a past period, and would then not count against the limit.
+    return first + second if first.seen_at <= second.seen_at else second + first
+
+
+@dataclass(frozen=True, slots=True)
+class RecordKeyDeleted:
+    """Record that a retiring key no longer exists at OpenRouter, and release the claim.
+
+    A key that may have been served stays in `Ledger.deleted` for a while, so that it is recognized
+    if it is written back into the secret.
+
+    Attributes:
+        key: the key's hash.
+        spent: the key's last observed spending, if it was deleted outside rotator.
+    """
+
+    audit_name: ClassVar[str] = "removed"
+
+    key: str
+    spent: SpendingReading | None = None
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger without the retiring key, the claim and, normally, the failure.
+
+        The key's spending is added to that of the deleted keys. If the key may have been served, it
+        is remembered in `Ledger.deleted`, and unknown spending marks the history as incomplete.
+        """
+        entry = ledger.find_retiring_key(self.key)
+        failure = _get_remaining_failure(ledger, entry)
+        ledger = replace(ledger.without_retiring_key(self.key), claim=None, failure=failure)
+        if entry is None:
+            return ledger
+        spent = entry.spending or self.spent
+        if (unrecorded := ledger.subtract_recorded_spending(self.key, spent)) is not None:
+            ledger = _add_deleted_spending(
+                ledger, unrecorded, counts_against_limit=not entry.limit_kept
+            )
+        else:
+            # A key that was written back after its deletion keeps its recorded spending.
+            spent = ledger.find_deleted_key_spending(self.key)
+        if entry.never_served:
+            return ledger
+        if spent is None:
+            # The key was deleted outside rotator, and its spending is unknown.
+            ledger = replace(ledger, whole_life=False)
+        others = tuple(key for key in ledger.deleted if key.hash != self.key)
+        entry = replace(
+            entry, limit_kept=False, elsewhere=(), spending=spent, **CLEARED_GRACE_FIELDS
+        )
+        return replace(ledger, deleted=_trim_deleted_keys(ledger, (*others, entry)))
+
+
+def _trim_deleted_keys(ledger: Ledger, keys: tuple[RetiringKey, ...]) -> tuple[RetiringKey, ...]:
+    """Return the latest `MAX_DELETED_KEYS` keys that rotator created, and as many imported keys.
+
+    A key that was written back also stays while the ledger tracks it, because only its entry says
+    how much of its spending is already counted.
+    """
+    tracked = {key.hash for key in ledger.list_tracked_keys()}
+    created = [key for key in keys if key.minted_by_us][-MAX_DELETED_KEYS:]
+    imported = [key for key in keys if not key.minted_by_us][-MAX_DELETED_KEYS:]
+    return tuple(key for key in keys if key in created or key in imported or key.hash in tracked)
+
+
+@dataclass(frozen=True, slots=True)
+class MarkLeftBehind:
+    """Exempt a retiring key from removal because it is still served, and release the claim.
+
+    This happens when the key is at a path that is no longer configured.
+    """
+
+    audit_name: ClassVar[str] = "left_behind"
+
+    key: str
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the retiring key marked as never to be removed, and no claim."""
+        return update_retiring_key(
+            replace(ledger, claim=None),
+            self.key,
+            why=Reason.LEFT_BEHIND,
+            removal=RemovalMode.NEVER,
+            never_served=False,
+            **CLEARED_GRACE_FIELDS,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class RecordOtherRefs:
+    """Record the other secret fields that contain a key, in case they leave the configuration."""
+
+    audit_name: ClassVar[str] = "held_elsewhere"
+
+    key: str
+    refs: tuple[SecretRef, ...]
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the key's `elsewhere` replaced; unchanged for an untracked key."""
+        served = ledger.served
+        if served is not None and served.hash == self.key:
+            return replace(ledger, served=replace(served, elsewhere=self.refs))
+        return update_retiring_key(ledger, self.key, elsewhere=self.refs)
+
+
+@dataclass(frozen=True, slots=True)
+class RestartGrace:
+    """Restart the grace period of a key that may have been served again, and release the claim.
+
+    The operator who rolled back wanted the key to work and may have enabled it. So an earlier
+    disable is forgotten, and so is an earlier request for immediate removal, unless the key has
+    leaked.
+
+    Attributes:
+        keeps_deadline: whether the cause is a write to the secret instead of a rollback. Such
+            writes can repeat forever, so they do not postpone the drain deadline.
+    """
+
+    audit_name: ClassVar[str] = "grace_afresh"
+
+    key: str
+    at: datetime
+    failure: FailureRecord | None = None
+    keeps_deadline: bool = False
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the key's grace period restarted, no claim, and any new failure.
+
+        An earlier disable is forgotten. So is a pending immediate removal, unless the key leaked.
+        """
+        ledger = replace(ledger, claim=None, failure=self.failure or ledger.failure)
+        entry = ledger.find_retiring_key(self.key)
+        if entry is None:
+            return ledger
+        cancels_immediate_removal = entry.removal is RemovalMode.AT_ONCE and not entry.compromised
+        first_since = restart_grace(entry, self.at).first_since if self.keeps_deadline else None
+        return ledger.with_retiring_key(
+            replace(
+                entry,
+                since=self.at,
+                first_since=first_since,
+                why=Reason.MAYBE_SERVED if cancels_immediate_removal else entry.why,
+                removal=RemovalMode.AFTER_GRACE if cancels_immediate_removal else entry.removal,
+                never_served=False,
+                quiet_since=None,
+                disabled_at=None,
+                enabled_by_hand=False,
+            )
+        )
