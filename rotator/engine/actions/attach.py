@@ -36,12 +36,12 @@ from rotator.core.rules.attachment_inheritance import (
 )
 from rotator.engine.actions.attempt import (
     ActionAttempt,
-    ActionFailedError,
     Candidate,
     acquire_write_permit,
     iter_retry_delays,
 )
 from rotator.engine.actions.create import report_not_inherited
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.restrictions import (
     hold_routine_rotation,
     is_predecessor_lost,

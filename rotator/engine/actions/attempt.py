@@ -44,7 +44,6 @@ from rotator.core.ledger.model import (
 from rotator.core.ledger.schedule_record import RecordSchedule
 from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.core.model.application_files import HookResult
-from rotator.core.model.backoff import FailureCause
 from rotator.core.model.snapshot import (
     VAULT_CLOCK_RESOLUTION,
     ClaimIds,
@@ -56,6 +55,7 @@ from rotator.core.planner.waits import list_new_grace_periods
 from rotator.core.reasons import Reason
 from rotator.core.rules.spending_readings import apply_first_reading
 from rotator.core.spending.limits import record_handover_spending
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.grace import report_grace_period
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.fleet_sync import sync_with_fleet
@@ -68,7 +68,6 @@ from rotator.errors import (
     CheckAndSetConflictError,
     OutcomeUnknownError,
     RejectedError,
-    RotatorError,
     ServiceError,
     TransientError,
 )
@@ -102,37 +101,6 @@ _PRIORITY_BY_REASON = {
     Reason.ENDED: WritePriority.ACCESS_ENDED,
 }
 """Priorities of the actions that affect a customer's access. Others are `SCHEDULED`."""
-
-
-class ActionFailedError(RotatorError):
-    """An action stopped before it was complete. The next plan decides how to continue.
-
-    Attributes:
-        reason: the stable reason code.
-        cause: the reason, with its detail and the delay before a retry.
-        closing_edit: the ledger edit that releases the claim and records what is known to have
-            happened. If it is None, the claim stays until it expires, because a request may still
-            take effect.
-        is_expected: whether this is a normal event, such as a lost race, and not a failure to
-            record and back off from.
-    """
-
-    reason: Reason
-
-    def __init__(
-        self,
-        reason: Reason,
-        detail: str = "",
-        *,
-        retry_after: float | None = None,
-        closing_edit: LedgerEdit | None = None,
-        is_expected: bool = False,
-    ) -> None:
-        super().__init__(f"{reason}: {detail}" if detail else str(reason))
-        self.reason = reason
-        self.cause = FailureCause(reason, detail, retry_after)
-        self.closing_edit = closing_edit
-        self.is_expected = is_expected
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,7 +30,8 @@ from rotator.core.rules.known_files import (
     select_delivery_files,
 )
 from rotator.core.target import HookEvent, HookInfo
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.hooks import run_hook
 from rotator.engine.context import log
 from rotator.engine.observation.known_files import (

@@ -33,9 +33,10 @@ from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.actions.attach import repair_attachments
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.deactivate import deactivate_key, withdraw_field
 from rotator.engine.actions.deliver import deliver_served_key
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.limits import (
     report_byok_warning,
     report_limit_warning,

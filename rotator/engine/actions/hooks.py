@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from rotator.core.reasons import Reason
 from rotator.core.target import HookEvent, HookInfo, SecretRef
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.context import log
 from rotator.engine.storage.audit import run_audited
 from rotator.errors import CommandFailedError, Problem, ServiceError, TransientError

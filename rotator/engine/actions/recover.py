@@ -14,7 +14,8 @@ from rotator.core.ledger.edits import PromoteKey
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.actions import FenceSecret, RecoverClaim
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.storage.audit import append_audit_event
 from rotator.errors import CheckAndSetConflictError
 from rotator.events import Phase, Result, SecretFence, StepSettled

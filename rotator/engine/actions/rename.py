@@ -14,7 +14,8 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.renames import VacateLedger, is_left_over
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.context import Context, log
 from rotator.engine.fleet.key_index import build_unconfigured_target
 from rotator.engine.observation.former_names import FormerLedger

@@ -21,7 +21,8 @@ from rotator.core.ledger.restriction_notes import (
 from rotator.core.planner.rotation import find_predecessor
 from rotator.core.reasons import Reason
 from rotator.core.rules.restrictions import is_routine_rotation
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.context import start_countdown
 from rotator.engine.observation.attachments import read_attachment_listings
 from rotator.engine.observation.policies import read_workspace_policies

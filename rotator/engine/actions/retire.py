@@ -35,9 +35,9 @@ from rotator.engine.actions.attach import detach_from_allowlists, detach_from_gu
 from rotator.engine.actions.attempt import (
     MAX_OBSERVATION_AGE_SECONDS,
     ActionAttempt,
-    ActionFailedError,
     acquire_write_permit,
 )
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.hooks import run_before_disable_hooks
 from rotator.engine.context import log
 from rotator.engine.observation.known_files import observe_known_files

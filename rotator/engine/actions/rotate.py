@@ -42,7 +42,6 @@ from rotator.engine.actions.attach import (
 )
 from rotator.engine.actions.attempt import (
     ActionAttempt,
-    ActionFailedError,
     Candidate,
     acquire_write_permit,
     iter_retry_delays,
@@ -54,6 +53,7 @@ from rotator.engine.actions.create import (
     report_lost_settings,
 )
 from rotator.engine.actions.deliver import record_overwritten_key
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.restrictions import find_unknown_limit, record_missing_restrictions
 from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.observation.observe import read_secret_value

@@ -18,7 +18,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import check_foreign_value
 from rotator.core.rules.renames import build_detached_hooks_finding
 from rotator.core.target import HookEvent
-from rotator.engine.actions.attempt import ActionFailedError
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.observation.observe import find_detached_hooks, look_up_key
 from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
 from rotator.engine.operations.loop import run_until

@@ -14,7 +14,8 @@ from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.reasons import Reason
 from rotator.core.rules.removal import ForgetUnreplacedKey, list_application_keys
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.operation import Operation

@@ -10,7 +10,8 @@ from rotator.core.model.snapshot import ObservedSecret
 from rotator.core.planner.imported_key import build_import_ledger, has_adopted, has_other_key
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.context import Context
 from rotator.engine.observation.observe import observe
 from rotator.engine.observation.secret_fields import build_observed_secret

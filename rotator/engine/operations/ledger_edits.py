@@ -6,7 +6,8 @@ from rotator.core.ledger import edits
 from rotator.core.model.actions import UpdateLedger
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.execute import execute_plan
 from rotator.engine.actions.rename import complete_rename
 from rotator.engine.context import Context

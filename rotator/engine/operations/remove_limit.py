@@ -13,8 +13,8 @@ from rotator.core.keys.model import KeyLimit
 from rotator.core.ledger import edits
 from rotator.core.model.borrowing import is_borrowed
 from rotator.core.model.snapshot import Snapshot
-from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.direct import set_target_limits
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.context import Context
 from rotator.engine.observation.key_owners import find_owners
 from rotator.engine.observation.observe import observe_with_value

@@ -9,8 +9,8 @@ from rotator.core.ledger import edits
 from rotator.core.ledger.model import Deactivation
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.deactivate import disable_keys_by_name
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.operations.borrowed_keys import require_all_keys_stopped
 from rotator.engine.operations.customers import check_settings_applied
 from rotator.engine.operations.ledger_edits import edit_ledger

@@ -24,8 +24,8 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.spending.exemptions import ConfirmLimit
-from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.direct import set_target_limits
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.context import Context
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.deliver import deliver_key

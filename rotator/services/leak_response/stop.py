@@ -20,8 +20,8 @@ from rotator.core.keys.leak_response import (
 from rotator.core.keys.owner import KeyRole
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.direct import force_delete_key, set_key_disabled
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.observation.peer_ledgers import observe_stale_peers
 from rotator.engine.operations.emergency import stop_leak

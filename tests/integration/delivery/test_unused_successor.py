@@ -7,7 +7,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.errors import ActionFailedError
 from tests.support.engine.incidents import CUT_OFF, UNUSED_SUCCESSOR
 from tests.support.scenarios.application import NAME
 

@@ -38,7 +38,8 @@ from rotator.core.target import AccessState, DeadlineAction, DrainPolicy, KeySet
 from rotator.engine import reconcile
 from rotator.engine.actions import attempt as attempts
 from rotator.engine.actions import deliver, recover, retire, rotate
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, Candidate
+from rotator.engine.actions.attempt import ActionAttempt, Candidate
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.context import Context
 from rotator.engine.fleet.key_index import KeyIndex
 from rotator.engine.key_rule import change, enforcer

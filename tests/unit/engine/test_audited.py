@@ -9,7 +9,7 @@ from typing import NoReturn
 import pytest
 
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import ActionFailedError
+from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.storage.audit import run_audited
 from rotator.errors import (
     AuditUnavailableError,
