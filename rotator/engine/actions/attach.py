@@ -34,14 +34,10 @@ from rotator.core.rules.attachment_inheritance import (
     has_guardrail_changed,
     resolve_configured_guardrail,
 )
-from rotator.engine.actions.attempt import (
-    ActionAttempt,
-    Candidate,
-    acquire_write_permit,
-    iter_retry_delays,
-)
+from rotator.engine.actions.attempt import ActionAttempt, Candidate, iter_retry_delays
 from rotator.engine.actions.create import report_not_inherited
 from rotator.engine.actions.errors import ActionFailedError
+from rotator.engine.actions.permits import acquire_write_permit
 from rotator.engine.actions.restrictions import (
     hold_routine_rotation,
     is_predecessor_lost,

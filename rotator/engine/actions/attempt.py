@@ -61,7 +61,6 @@ from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.fleet_sync import sync_with_fleet
 from rotator.engine.observation.ledgers import parse_ledger_record
 from rotator.engine.observation.observe import Observation
-from rotator.engine.rate_limiter import WritePriority
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.key_records import cancel_enabling_for_adoption
 from rotator.errors import (
@@ -69,7 +68,6 @@ from rotator.errors import (
     OutcomeUnknownError,
     RejectedError,
     ServiceError,
-    TransientError,
 )
 from rotator.events import Event, LedgerChange, Phase
 from rotator.ports import WrittenVersion
@@ -94,13 +92,6 @@ was stalled for hours would rotate after the rotation window had closed.
 _MAX_WRITE_ATTEMPTS = 5
 
 NO_REASON_OVERRIDES: Mapping[Reason, Reason] = {}
-
-_PRIORITY_BY_REASON = {
-    Reason.LIMIT_DIFFERS: WritePriority.LIMIT_CHANGE,
-    Reason.FIRST_KEY: WritePriority.SIGN_UP,
-    Reason.ENDED: WritePriority.ACCESS_ENDED,
-}
-"""Priorities of the actions that affect a customer's access. Others are `SCHEDULED`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -586,29 +577,3 @@ class ActionAttempt:
 def iter_retry_delays(delays: tuple[float, ...]) -> Iterator[float]:
     """Yield the given delays in order, and then the last one forever."""
     return itertools.chain(delays, itertools.repeat(delays[-1]))
-
-
-def acquire_write_permit(attempt: ActionAttempt) -> None:
-    """Wait until the rate limiter allows one write to OpenRouter, at the action's priority.
-
-    Call this before acquiring the claim, so that the claim does not age in the queue.
-
-    Raises:
-        ActionFailedError: the wait would be too long. The action is deferred, and does not count as
-            a failure.
-        ShutdownRequestedError: the process was asked to stop.
-    """
-    priority = _PRIORITY_BY_REASON.get(attempt.reason, WritePriority.SCHEDULED)
-    ledger = attempt.observed_ledger.ledger
-    try:
-        attempt.context.rate_limiter.acquire(
-            WritePriority.URGENT if attempt.urgent else priority,
-            attempt.snapshot.target.name,
-            is_retry=ledger is not None and ledger.failure is not None,
-        )
-    except TransientError as error:
-        reason = Reason.RATE_LIMITED if error.pauses_writes else Reason.QUEUED
-        retry_after = error.retry_after
-        raise ActionFailedError(
-            reason, error.detail, retry_after=retry_after, is_expected=True
-        ) from None

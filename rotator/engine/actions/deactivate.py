@@ -12,9 +12,10 @@ from rotator.core.model.borrowing import is_borrowed
 from rotator.core.model.snapshot import ObservedValue
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
-from rotator.engine.actions.attempt import ActionAttempt, acquire_write_permit
+from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.direct import change_key_without_claim
 from rotator.engine.actions.errors import ActionFailedError
+from rotator.engine.actions.permits import acquire_write_permit
 from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.context import Context
 from rotator.engine.installation import PLACEHOLDER_INSTALLATION

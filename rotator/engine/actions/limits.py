@@ -15,8 +15,9 @@ from rotator.core.reasons import Reason
 from rotator.core.spending.restored_limit import find_unrecorded_limits
 from rotator.core.spending.thresholds import describe_warning, get_warned_limit
 from rotator.core.target import Target
-from rotator.engine.actions.attempt import ActionAttempt, acquire_write_permit
+from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.errors import ActionFailedError
+from rotator.engine.actions.permits import acquire_write_permit
 from rotator.engine.context import Context, log
 from rotator.engine.observation.observe import Observation, look_up_key, observe
 from rotator.engine.storage.audit import append_audit_event, audit_attention, run_audited

@@ -32,13 +32,10 @@ from rotator.core.rules.drain import KeyState, get_retirement_policy
 from rotator.core.rules.not_switched import find_routine_disable_blocker
 from rotator.core.target import SecretRef
 from rotator.engine.actions.attach import detach_from_allowlists, detach_from_guardrail
-from rotator.engine.actions.attempt import (
-    MAX_OBSERVATION_AGE_SECONDS,
-    ActionAttempt,
-    acquire_write_permit,
-)
+from rotator.engine.actions.attempt import MAX_OBSERVATION_AGE_SECONDS, ActionAttempt
 from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.hooks import run_before_disable_hooks
+from rotator.engine.actions.permits import acquire_write_permit
 from rotator.engine.context import log
 from rotator.engine.observation.known_files import observe_known_files
 from rotator.engine.observation.observe import look_up_key

@@ -40,12 +40,7 @@ from rotator.engine.actions.attach import (
     note_lost_predecessor,
     read_inherited_attachments,
 )
-from rotator.engine.actions.attempt import (
-    ActionAttempt,
-    Candidate,
-    acquire_write_permit,
-    iter_retry_delays,
-)
+from rotator.engine.actions.attempt import ActionAttempt, Candidate, iter_retry_delays
 from rotator.engine.actions.create import (
     CREATOR_ADVICE,
     adapt_to_account,
@@ -54,6 +49,7 @@ from rotator.engine.actions.create import (
 )
 from rotator.engine.actions.deliver import record_overwritten_key
 from rotator.engine.actions.errors import ActionFailedError
+from rotator.engine.actions.permits import acquire_write_permit
 from rotator.engine.actions.restrictions import find_unknown_limit, record_missing_restrictions
 from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.observation.observe import read_secret_value
