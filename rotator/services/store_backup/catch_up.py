@@ -404,7 +404,7 @@ class _CatchUp:
                 (report.stopped_again if has_access else report.stopped).append(name)
         elif decision.action is RestoreAction.REPLACE:
             report.replaced[name] = ledger.served.hash if ledger and ledger.served else None
-            if ledger is not None and (ledger.hold is not None or _has_unmarked_key(ledger)):
+            if ledger and (ledger.find_active_hold(before.now) or _has_unmarked_key(ledger)):
                 report.needs_request.append(name)
         elif decision.key and (before.served is None or before.served.value_sha256 != decision.key):
             report.kept.append(name)
