@@ -16,6 +16,7 @@ from rotator.core.ledger.edits import LedgerEdit
 from rotator.core.ledger.model import (
     ClaimKind,
     Deactivation,
+    Hold,
     Ledger,
     LimitWarning,
     PutBackRecord,
@@ -561,3 +562,9 @@ def test_an_extension_is_changed_without_touching_the_others() -> None:
 def test_a_ledger_without_its_last_extension_has_no_empty_mapping() -> None:
     stored = replace(ledger(), extensions={"ours": 1})
     assert stored.with_extension("ours", None).extensions is None
+
+
+def test_a_hold_is_active_until_it_expires() -> None:
+    held = ledger(hold=Hold(Reason.HELD, "freeze", "alice", NOW, until=NOW + DAY))
+    assert held.find_active_hold(NOW) == held.hold
+    assert held.find_active_hold(NOW + DAY) is None
