@@ -153,7 +153,8 @@ def check_request_undone(snapshot: Snapshot) -> Finding | None:
     """Return a finding if a request needs a third key, because another writer displaced two."""
     if snapshot.request is None or snapshot.request.published_keys < 2:
         return None
-    advice = f"Stop it from writing `{snapshot.target.secret}`, then repeat this command."
+    target = snapshot.target
+    advice = f"Stop it from writing `{target.secret}`, repeat this command, and check `rotator status {target.name}`."
     return Finding(Reason.CONTESTED, f"The writer has just undone two rotations. {advice}")
 
 
