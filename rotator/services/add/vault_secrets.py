@@ -19,7 +19,7 @@ from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
-from rotator.engine.observation.ledgers import match_ledger_names, observe_ledger
+from rotator.engine.observation.ledgers import match_ledger_names, read_ledger
 from rotator.engine.storage.max_age_records import MaxAgeRecord, read_max_age_record
 from rotator.engine.storage.usage_reports import read_stored_usage
 from rotator.errors import RejectedError, RotatorError, UnauthorizedError, UnreadableSecretError
@@ -33,14 +33,13 @@ from rotator.services.add.settings import (
     require_named_target,
 )
 from rotator.services.add.vault import STRIP_PASTE
-from rotator.services.add.workflow import AddFailedError, prepare_targets, require_same_base_url
+from rotator.services.add.workflow import prepare_targets, require_same_base_url, save_config
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
 from rotator.services.common.config_file import (
     find_manual_edit,
     lock_config,
     read_config,
-    write_config,
 )
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import ChangeRefusedError
@@ -124,11 +123,7 @@ def add_vault_secrets(
         limited = (target for target in plan.targets if target.confirms_limit or target.key_shares)
         if confirmed := tuple(limited):
             prepare_targets(AddPlan(confirmed), {}, request.network.override(result), caller)
-        try:
-            if edited != text:
-                write_config(request.config_file, edited, text)
-        except OSError as error:
-            raise AddFailedError(f"cannot write {request.config_file}: {error.strerror}") from None
+        save_config(request.config_file, edited, text)
     return plan
 
 
@@ -216,7 +211,7 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
         ledgers = {}
         for name in names:
             with suppress(RejectedError):  # The policy may not cover a new target yet.
-                ledgers[name] = observe_ledger(runtime.ledgers, name).ledger
+                ledgers[name] = read_ledger(runtime.ledgers, name)
         usage = None
         with suppress(RejectedError):  # The preview then says that spending may be missing.
             _, usage = read_stored_usage(runtime.ledgers)

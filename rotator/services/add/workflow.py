@@ -286,7 +286,6 @@ def _configure(
     setup = proposal.setup
     base = setup.text
     previous = None if setup.initial is not None else setup.text
-    file = setup.config.source
     try:
         if setup.initial is not None:
             base = render_config(resolve_access().save_credentials(setup.initial, console.report))
@@ -300,12 +299,17 @@ def _configure(
     except OSError as error:
         raise AddFailedError(f"cannot write {error.filename}: {error.strerror}") from None
     prepare_targets(plan, proposal.keys, config, caller, console.report_new_key)
+    save_config(setup.config.source, text, previous)
+    return config
+
+
+def save_config(file: Path, text: str, previous: str | None) -> None:
+    """Write the configuration if its text has changed, or raise `AddFailedError`."""
     try:
         if text != previous:
             write_config(file, text, previous)
     except OSError as error:
         raise AddFailedError(f"cannot write {file}: {error.strerror}") from None
-    return config
 
 
 def prepare_targets(

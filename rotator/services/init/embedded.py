@@ -23,10 +23,9 @@ from rotator.core.keys.discovery import (
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import SecretRef
-from rotator.engine.context import ledger_document_name
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
-from rotator.engine.observation.ledgers import read_ledger
+from rotator.engine.observation.ledgers import match_ledger_names, read_ledger
 from rotator.ports import LedgerStore
 from rotator.secret import Secret, SecretFields
 from rotator.services.common.clock import current_time
@@ -281,9 +280,7 @@ def _plan_import(
 
 def _list_old_keys(ledgers: LedgerStore) -> Iterator[tuple[tuple[str, str], str]]:
     """Yield the hash and field of each target's retiring keys, with the target's secret."""
-    for name in ledgers.names(ledger_document_name("")):
-        if name.endswith("/"):
-            continue  # a group of customers
+    for name in match_ledger_names(ledgers, "*"):
         ledger = read_ledger(ledgers, name)
         if ledger is not None:
             for key in ledger.retiring:

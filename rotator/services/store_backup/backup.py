@@ -11,7 +11,7 @@ import shutil
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO
 
@@ -53,19 +53,6 @@ class BackupResult:
     warnings: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class _Snapshot:
-    """A verified backup in a temporary directory."""
-
-    file: Path
-    secrets: int
-    size: int
-    skipped_edits: tuple[str, ...]
-
-    def to_result(self, warnings: list[str]) -> BackupResult:
-        return BackupResult(self.secrets, self.size, self.skipped_edits, tuple(warnings))
-
-
 def back_up_to_file(
     config: Config, store: StoreConfig, file: Path, confirm: Callable[[], bool]
 ) -> BackupResult:
@@ -81,17 +68,17 @@ def back_up_to_file(
     if may_overwrite and not confirm():
         raise CancelledError
     with (
-        _take_snapshot(config, store) as snapshot,
+        _take_snapshot(config, store) as (snapshot, result),
         _translating_write_errors(str(file)),
         write_atomically(file, prefix=".rotator-backup-") as copy,
     ):
-        with snapshot.file.open("rb") as source:
+        with snapshot.open("rb") as source:
             shutil.copyfileobj(source, copy)
         # Flush now, so that no slow step separates the checks below from the rename.
         copy.flush()
         os.fsync(copy.fileno())
         warnings += _make_private(copy.fileno())
-        if not filecmp.cmp(snapshot.file, copy.name, shallow=False):
+        if not filecmp.cmp(snapshot, copy.name, shallow=False):
             detail = f"{file} would differ from the store"
             advice = "check that its disk is healthy"
             raise RejectedError(STORE, _OPERATION, detail, advice)
@@ -99,13 +86,13 @@ def back_up_to_file(
             raise InvalidRequestError(f"another process has just created {file}")
     if check_git(file) in (GitState.TRACKED, GitState.NOT_IGNORED):
         warnings.append(f"git does not ignore {file}: move it out of the repository")
-    return snapshot.to_result(warnings)
+    return replace(result, warnings=tuple(warnings))
 
 
 def back_up_to_stream(config: Config, store: StoreConfig, stream: BinaryIO) -> BackupResult:
     """Write a backup to a stream, after verifying it. Raises as `back_up_to_file` does."""
-    with _take_snapshot(config, store) as snapshot:
-        source = snapshot.file.open("rb")
+    with _take_snapshot(config, store) as (snapshot, result):
+        source = snapshot.open("rb")
     # The temporary copy is already deleted, in case this process is killed while a pipe is full.
     with source, _translating_write_errors("standard output"):
         descriptor = _find_regular_file(stream)
@@ -114,7 +101,7 @@ def back_up_to_stream(config: Config, store: StoreConfig, stream: BinaryIO) -> B
         stream.flush()
         if descriptor is not None:
             os.fsync(descriptor)
-    return snapshot.to_result(warnings)
+    return replace(result, warnings=tuple(warnings))
 
 
 def _check_destination(file: Path, store: Path) -> list[str]:
@@ -136,8 +123,8 @@ def _check_destination(file: Path, store: Path) -> list[str]:
 
 
 @contextmanager
-def _take_snapshot(config: Config, store: StoreConfig) -> Iterator[_Snapshot]:
-    """Import manual edits, and yield a verified copy of the database."""
+def _take_snapshot(config: Config, store: StoreConfig) -> Iterator[tuple[Path, BackupResult]]:
+    """Import manual edits, and yield a verified temporary copy of the database with its summary."""
     nothing = (
         f"there is no state to back up in {store.path}: check `store.path` in {config.source}. If "
         "the database was lost, restore it with `rotator store restore FILE`"
@@ -163,7 +150,7 @@ def _take_snapshot(config: Config, store: StoreConfig) -> Iterator[_Snapshot]:
             advice = "keep your earlier backups, and see `rotator docs backup`"
             raise RejectedError(STORE, _OPERATION, detail, advice) from None
         skipped = tuple("; ".join(filter(None, (error.detail, error.advice))) for error in errors)
-        yield _Snapshot(file, content.secrets, file.stat().st_size, skipped)
+        yield file, BackupResult(content.secrets, file.stat().st_size, skipped, warnings=())
 
 
 def _find_regular_file(stream: BinaryIO) -> int | None:
