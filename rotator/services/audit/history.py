@@ -172,8 +172,11 @@ def _select_targets(
 ) -> set[str]:
     """Return the targets whose ledgers complement the audit trail's entries. Validates `names`."""
     audited = {entry.target for entry in entries if entry.target is not None}
-    _validate_names(runtime, [name for name in names if name not in audited])
     configured = {target.name for target in runtime.config.targets}
+    if unknown := [name for name in names if name not in audited and name not in configured]:
+        validate_target_names(runtime.config, unknown)  # before the customer lists are read
+        _, targets = runtime.load_targets(runtime.context())
+        resolve_targets(runtime.config, targets, unknown, describe_invalid_customers(runtime))
     return set(names) or (audited if covers_period else audited | configured)
 
 
@@ -191,15 +194,6 @@ def _build_older_entries(
         if since <= entry.at and (trail_start is None or entry.at < trail_start)
     ]
     return sorted(entries, key=lambda entry: entry.at)
-
-
-def _validate_names(runtime: Runtime, names: Collection[str]) -> None:
-    """Raise `InvalidRequestError` for an unknown name. Customer lists are read only if needed."""
-    validate_target_names(runtime.config, names)
-    configured = {target.name for target in runtime.config.targets}
-    if not configured.issuperset(names):
-        _, targets = runtime.load_targets(runtime.context())
-        resolve_targets(runtime.config, targets, names, describe_invalid_customers(runtime))
 
 
 def _read_ledgers(

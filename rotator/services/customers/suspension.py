@@ -135,7 +135,11 @@ def _attempt_suspension(
     """
     customers, group = request.customers, request.customers.primary_group
     with open_runtime(config, Mode.CUSTOMER, caller, emergency=True) as runtime:
-        context, targets, lists_are_known = _load_targets(runtime, caller)
+        context, vault_responds = open_emergency_context(runtime, caller)
+        targets: tuple[Target, ...] = ()
+        if vault_responds:
+            context, targets = runtime.load_targets(context, caller.warn)
+        lists_are_known = vault_responds and runtime.customers.is_fully_loaded()
         runtime.audit_start(context)
         # These checks need the customer lists, and a Vault outage must not block a suspension.
         if lists_are_known:
@@ -149,18 +153,6 @@ def _attempt_suspension(
         )
         warn_about_propagation(context, caller)
     return result
-
-
-def _load_targets(runtime: Runtime, caller: Caller) -> tuple[Context, tuple[Target, ...], bool]:
-    """Return the context, the known targets, and whether every customer list could be read.
-
-    If Vault does not respond, warn, and return no targets and False.
-    """
-    context, vault_responds = open_emergency_context(runtime, caller)
-    if not vault_responds:
-        return context, (), False
-    context, targets = runtime.load_targets(context, caller.warn)
-    return context, targets, runtime.customers.is_fully_loaded()
 
 
 def _resolve_subjects(

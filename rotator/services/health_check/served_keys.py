@@ -240,16 +240,13 @@ def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]
     These are warnings, because they do not affect applications yet. The exception is a foreign
     value, which is a failure.
     """
-    targets_by_finding: dict[Finding, tuple[str, ...]] = {}
+    targets_by_finding: dict[Finding, list[str]] = {}
     for row in rows:
         failure = row.view.failure
         failure_findings = (Finding(failure.reason, failure.detail),) if failure is not None else ()
         for finding in (*row.view.attention_findings, *failure_findings):
             if finding.reason is not Reason.UNEXPLAINED_KEY:  # reported by the installation check
-                targets_by_finding[finding] = (
-                    *targets_by_finding.get(finding, ()),
-                    row.target.name,
-                )
+                targets_by_finding.setdefault(finding, []).append(row.target.name)
     for finding, names in targets_by_finding.items():
         hint = finding.detail or f"`rotator status {names[0]}` shows details"
         detail = f"{format_names(names)}: {finding.reason.meaning}"

@@ -89,9 +89,11 @@ class KeyIdentifier:
                     raise
                 return self._inspect(candidate.as_key())
         if isinstance(candidate, MaskedKey):
-            return self._inspect(self._unmask(candidate))
+            keys = [key for key in self._listing.values() if candidate.matches(key.label)]
+            return self._inspect(_require_single_match(keys, "masked key"))
         if isinstance(candidate, ShortId):
-            return self._inspect(self._expand(candidate))
+            keys = [key for key in self._listing.values() if key.hash.startswith(candidate.label)]
+            return self._inspect(_require_single_match(keys, "key id"))
         return self._inspect(candidate)
 
     def match_digits(self, digits: HexDigits) -> KeyCandidate | None:
@@ -108,16 +110,6 @@ class KeyIdentifier:
             if key.hash in self._listing or key.hash == self._scope.management_key_hash:
                 return key
         return None
-
-    def _unmask(self, masked: MaskedKey) -> KeyCandidate:
-        """Return the only key that matches the mask, or raise `UnidentifiedKeyError`."""
-        keys = [key for key in self._listing.values() if masked.matches(key.label)]
-        return _require_single_match(keys, "masked key")
-
-    def _expand(self, short_id: ShortId) -> KeyCandidate:
-        """Return the only key that has this id, or raise `UnidentifiedKeyError`."""
-        keys = [key for key in self._listing.values() if key.hash.startswith(short_id.label)]
-        return _require_single_match(keys, "key id")
 
     def _inspect(self, candidate: KeyCandidate) -> IdentifiedKey:
         """Test the key, look it up at OpenRouter, and find its owner.
