@@ -7,13 +7,12 @@ from datetime import timedelta
 import click
 
 from rotator.cli.app import CliSession
-from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.options import json_option, timeout_option
 from rotator.cli.common.outcome_output import (
     format_hook_success,
     print_deliveries,
+    print_single_outcome,
     results_exit_code,
-    warn_about_files,
 )
 from rotator.cli.common.session import (
     complete_target,
@@ -21,7 +20,7 @@ from rotator.cli.common.session import (
     pass_session,
     resolve_name,
 )
-from rotator.cli.output import echo, print_json
+from rotator.cli.output import echo
 from rotator.core.formatting import short_hash
 from rotator.services.rotation.key_operations import deliver_target
 
@@ -54,9 +53,8 @@ def deliver(session: CliSession, *, name: str, timeout: timedelta | None, as_jso
         results = deliver_target(config, name, timeout, caller)
     (outcome,) = results.outcomes
     if as_json:
-        print_json(outcome_to_json(outcome, key=outcome.new, secret_version=outcome.version))
-        warn_about_files([outcome])
-        return results_exit_code(results)
+        json_fields = {"key": outcome.new, "secret_version": outcome.version}
+        return print_single_outcome(results, json_fields=json_fields)
     if outcome.is_success:
         delivery = outcome.delivery
         hooks = f", and {format_hook_success(delivery)}" if delivery and delivery.has_hooks else ""

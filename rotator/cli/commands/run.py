@@ -14,7 +14,7 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.key_rule_output import (
     print_steps,
 )
-from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
+from rotator.cli.common.session import interruptible_caller, pass_session, terminal_caller
 from rotator.cli.common.state_styles import STATE_STYLES
 from rotator.cli.common.target_format import failure_to_json, target_to_json
 from rotator.cli.output import echo, is_terminal, print_failure, print_json, warn
@@ -116,8 +116,8 @@ def _run_once(session: CliSession, *, force: bool, as_json: bool) -> int:
     """Reconcile all targets once, print the result, and return the exit code."""
     try:
         config = session.load_config(log_level=None)
-        with InterruptFlag().catch_signals() as stopping:
-            result = reconcile_all_once(config, terminal_caller(stopping), force=force)
+        with interruptible_caller() as caller:
+            result = reconcile_all_once(config, caller, force=force)
     except ConfigurationError as error:
         if (valid_part := salvage_for_notification(session.config_path)) is not None:
             report_configuration_error(valid_part, terminal_caller(), error)

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from rotator.cli.app import CliSession
+from rotator.cli.common.json_output import attributes_to_json
 from rotator.cli.common.key_rule_output import print_key_problems
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
@@ -33,13 +34,11 @@ from rotator.core.formatting import (
     format_names,
     format_time_ago,
     format_time_until,
-    format_timestamp,
     pluralize,
     short_hash,
 )
 from rotator.core.keys.unaccounted import UnaccountedReport
 from rotator.core.model.account_problems import ProblemKind
-from rotator.core.model.incidents import Incident
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.services.audit.history import read_recent_entries
@@ -96,7 +95,10 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
             {
                 **status_report_to_json(report, _row_to_json),
                 **_problems_to_json(report),
-                "incidents": [_incident_to_json(incident) for incident in report.incidents],
+                "incidents": [
+                    attributes_to_json(incident, "subject", "at", "detail")
+                    for incident in report.incidents
+                ],
                 "last_run": last_run and last_run.to_json(),
                 "reload_error": reload_error,
                 "stopped_schedule": report.stopped_schedule and str(report.stopped_schedule),
@@ -230,14 +232,6 @@ def _print_incidents(report: StatusReport, *, show_all: bool) -> None:
     echo(f"Recent incidents{f' ({hidden_count} not shown, see --all)' if hidden_count else ''}:")
     for incident in shown:
         echo(f"{incident.subject}, {format_time_ago(incident.at, report.now)}: {incident.detail}")
-
-
-def _incident_to_json(incident: Incident) -> dict[str, Any]:
-    return {
-        "subject": incident.subject,
-        "at": format_timestamp(incident.at),
-        "detail": incident.detail,
-    }
 
 
 def _row_to_json(row: StatusRow) -> dict[str, Any]:

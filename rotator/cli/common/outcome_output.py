@@ -132,11 +132,7 @@ def print_next_steps(outcomes: Iterable[Outcome]) -> None:
     changed = [
         outcome for outcome in outcomes if outcome.is_success and (outcome.new or outcome.keys)
     ]
-    served = [
-        outcome
-        for outcome in changed
-        if outcome.verdict in (ResultCode.ROTATED, ResultCode.ROLLED_BACK)
-    ]
+    served = [outcome for outcome in changed if outcome.verdict in _NEW_KEY_RESULTS]
     until = min((outcome.until for outcome in changed if outcome.until is not None), default=None)
     day = format_utc_day(until) if until is not None else ""
     name = changed[0].name if len(changed) == 1 else "NAME"

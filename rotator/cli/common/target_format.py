@@ -193,14 +193,14 @@ def _format_served_use(use: ServedKeyUse, now: datetime) -> str:
 def _limit_lines(status: TargetStatus) -> Iterator[tuple[str, str]]:
     """Yield the served key's limit, and its origin if that is not the configuration."""
     limit = status.limit
-    if limit is not None and limit.amount is not None and status.target.key.limit is None:
-        yield "limit", f"{format_limit(limit.amount, limit.reset)} (set on the key at OpenRouter)"
-    elif limit is not None and limit.amount is not None:
-        is_period_inherited = limit.reset is not None and status.target.key.limit_reset is None
-        origin = ""
-        if is_period_inherited:
-            origin = " (period inherited from the key; set `limit_reset` to change it)"
-        yield "limit", f"{format_limit(limit.amount, limit.reset)}{origin}"
+    if limit is None or limit.amount is None:
+        return
+    origin = ""
+    if status.target.key.limit is None:
+        origin = " (set on the key at OpenRouter)"
+    elif limit.reset is not None and status.target.key.limit_reset is None:
+        origin = " (period inherited from the key; set `limit_reset` to change it)"
+    yield "limit", f"{format_limit(limit.amount, limit.reset)}{origin}"
 
 
 def _pending_setting_lines(settings: KeySettings, served: ServedKey) -> Iterator[tuple[str, str]]:
