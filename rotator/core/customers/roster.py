@@ -218,12 +218,11 @@ def encode_roster(
             was written with.
         max_bytes: the store's size limit.
     """
-    released_at = roster.released_at
     customers = _encode_customers(roster)
     stale_write = roster.stale_write
     document: dict[str, Any] = {
         "schema": ROSTER_SCHEMA_VERSION,
-        "released_at": _encode_timestamp(released_at) if released_at is not None else None,
+        "released_at": _encode_timestamp(roster.released_at),
         "members": customers,
     }
     if roster.write_history or stale_write is not None:
@@ -257,7 +256,7 @@ def _encode_access(customer: Customer) -> dict[str, Any]:
     stopped_at = customer.stopped_at
     document: dict[str, Any] = {"state": str(customer.access), "since": _encode_timestamp(since)}
     if stopped_at != _default_stopped_at(customer.access, since):
-        document["stopped_at"] = _encode_timestamp(stopped_at) if stopped_at is not None else None
+        document["stopped_at"] = _encode_timestamp(stopped_at)
     return document
 
 
@@ -364,6 +363,6 @@ def _default_stopped_at(access: AccessState, since: datetime) -> datetime | None
     return since if access is not AccessState.ACTIVE else None
 
 
-def _encode_timestamp(at: datetime) -> str:
-    """Return the time as ISO 8601 text, in whole seconds."""
-    return at.isoformat(timespec="seconds")
+def _encode_timestamp(at: datetime | None) -> str | None:
+    """Return the time as ISO 8601 text, in whole seconds. None stays None."""
+    return at.isoformat(timespec="seconds") if at is not None else None

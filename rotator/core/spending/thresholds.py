@@ -119,8 +119,7 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
 
 def _compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None) -> BudgetUsage:
     budget = get_budget_in_force(snapshot)
-    served = snapshot.ledger.served
-    key = snapshot.find_key(served.hash) if served is not None else None
+    key = snapshot.find_served_key()
     remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
     if key is not None and key.limit is not None:
         remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))

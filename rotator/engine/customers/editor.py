@@ -94,11 +94,7 @@ class CustomerEditor:
             context, group, roster.select(settings), settings, now, **options
         )
         plan_message = _GROUP_HAS_PLANS_MESSAGE if group.plans else _REMOVED_PLAN_MESSAGE
-        ineffective = {
-            customer_id: plan_message
-            for customer_id in requested.overridden_by_plan
-            if customer_id in settings
-        }
+        ineffective = dict.fromkeys(requested.overridden_by_plan, plan_message)
         subjects = dict.fromkeys(ineffective, ErrorSubject(related=("plan", "limit", "policy")))
         for customer_id in settings.keys() & requested.roster.customers.keys():
             if settings[customer_id].keys() & {"limit", "limit_reset"} and group.is_reduced_by_cap(

@@ -78,10 +78,7 @@ def read_and_merge_settings(
     secret = context.secrets.read(path)
     if secret.version and secret.fields is None:
         raise RejectedError(
-            STORE,
-            f"change {path}",
-            "it is deleted",
-            f"{format_undelete_command(path, secret.version)}",
+            STORE, f"change {path}", "it is deleted", format_undelete_command(path, secret.version)
         )
     fields = reveal_list_fields(secret)
     return secret, {
