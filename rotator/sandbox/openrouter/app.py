@@ -69,6 +69,18 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
         message = f"{request.method} {request.url.path} is not part of the sandbox"
         return ApiError(status, message).response()
 
+    resource_routes: list[Route] = []
+    for policy_type, path in POLICY_PATHS.items():
+        resource_routes += [
+            route("GET", path, partial(account.list_policies, policy_type)),
+            route("GET", f"{path}/{{id}}", partial(account.get_policy, policy_type)),
+        ]
+    for path in ALLOWLIST_FIELDS:
+        resource_routes += [
+            route("GET", path, partial(account.list_lists, path)),
+            route("GET", f"{path}/{{id}}", partial(account.get_list, path)),
+            route("PATCH", f"{path}/{{id}}", partial(account.change_list, path)),
+        ]
     return Starlette(
         routes=[
             route("GET", "/keys", account.list_keys),
@@ -87,23 +99,7 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
             route("POST", f"{_ASSIGNMENTS}/remove", account.unassign),
             route("GET", _POLICY_ASSIGNMENT, account.get_policy_assignment),
             route("PUT", _POLICY_ASSIGNMENT, account.change_policy_assignment),
-            *(
-                route("GET", path, partial(account.list_policies, policy_type))
-                for policy_type, path in POLICY_PATHS.items()
-            ),
-            *(
-                route("GET", f"{path}/{{id}}", partial(account.get_policy, policy_type))
-                for policy_type, path in POLICY_PATHS.items()
-            ),
-            *(route("GET", path, partial(account.list_lists, path)) for path in ALLOWLIST_FIELDS),
-            *(
-                route("GET", f"{path}/{{id}}", partial(account.get_list, path))
-                for path in ALLOWLIST_FIELDS
-            ),
-            *(
-                route("PATCH", f"{path}/{{id}}", partial(account.change_list, path))
-                for path in ALLOWLIST_FIELDS
-            ),
+            *resource_routes,
             Route(f"{PREFIX}/chat/completions", complete, methods=["POST"]),
         ],
         exception_handlers={
