@@ -193,9 +193,8 @@ class PoliciesApi:
         assigned: bool,
     ) -> None:
         """Assign or unassign a policy by check-and-set, unless the key is in that state already."""
-        state = self._fetch_assignment_state(
-            operation, key_hash, policy.kind, workspace, time_left()
-        )
+        fetch = partial(self._fetch_assignment_state, operation, key_hash, policy.kind, workspace)
+        state = fetch(time_left())
         if (policy.id in state.policy_ids) is assigned:
             return
         body = {
@@ -211,9 +210,7 @@ class PoliciesApi:
         )
         if response.get("data") is True:
             return
-        state = self._fetch_assignment_state(
-            operation, key_hash, policy.kind, workspace, time_left()
-        )
+        state = fetch(time_left())
         if (policy.id in state.policy_ids) is not assigned:
             raise TransientError(SERVICE, operation, "OpenRouter did not confirm the assignment")
 
