@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from textwrap import wrap
@@ -131,11 +131,7 @@ def render_config(config: InitialConfig) -> str:
         notify_at=""
         if config.notify_at is None
         else _NOTIFY_AT_TEMPLATE.format(list(config.notify_at)),
-        network="".join(
-            f"{key} = {render_value(value)}\n"
-            for key, value in (("proxy", config.proxy), ("ca_cert", config.ca_cert))
-            if value
-        ),
+        network=_render_optional_settings({"proxy": config.proxy, "ca_cert": config.ca_cert}),
         store=_render_store(config.store),
         audit=render_string(config.audit),
     )
@@ -175,12 +171,15 @@ def _render_store(store: InitialVault | Path) -> str:
     }
     return _VAULT_TEMPLATE.format(
         address=render_string(store.address),
-        more="".join(
-            f"{key} = {render_value(value)}\n" for key, value in optional.items() if value
-        ),
+        more=_render_optional_settings(optional),
         token=_render_secret_source(store.token),
         state=render_string(store.state),
     )
+
+
+def _render_optional_settings(settings: Mapping[str, object]) -> str:
+    """Return a line for each setting that has a value."""
+    return "".join(f"{key} = {render_value(value)}\n" for key, value in settings.items() if value)
 
 
 def _render_target_lines(target: ProposedTarget, files: Sequence[str]) -> Iterator[str]:

@@ -237,7 +237,7 @@ def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
         # repeat until the rest is valid. Only the original problems are reported.
         while forgiving and builder.problems and _drop_invalid_entries(document, builder.problems):
             builder = _ConfigBuilder(document, source)
-        config = builder.build(source, hashlib.sha256(content).hexdigest())
+        config = builder.build(hashlib.sha256(content).hexdigest())
     except RecursionError:
         message = f"{source}: is nested too deeply: no setting is deeper than three tables"
         raise ConfigurationError((message,)) from None
@@ -369,7 +369,7 @@ class _ConfigBuilder:
         self.problems = [problem for problem in self.problems if not problem.is_warning]
         self._run_cross_checks()
 
-    def build(self, source: Path, sha256: str) -> Config | None:
+    def build(self, sha256: str) -> Config | None:
         """Return the configuration, or None if validation found errors."""
         if (
             self.problems
@@ -407,7 +407,7 @@ class _ConfigBuilder:
                 for group in groups
             ),
             hooks=tuple(self._hooks.values()),
-            source=source,
+            source=self._source,
             sha256=sha256,
             rules=_hash_document({name: self._document.get(name) for name in _RULE_TABLES}),
         )

@@ -85,6 +85,10 @@ class _EventExtractor(ABC):
             self._first_line = self._first_line or line
             yield line
 
+    def _report(self, line: int, kind: AuditFindingKind, detail: str, **legacy_fields: Any) -> None:
+        """Record a finding about a line of this input."""
+        self._findings.append(AuditFinding(self._name, line, kind, detail, legacy_fields))
+
     @abstractmethod
     def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
         """Yield the events among the lines, and record findings about the other lines."""
@@ -147,9 +151,7 @@ class AuditFileExtractor(_EventExtractor):
                 return lines
         if seal != record["prev"]:  # otherwise it sealed a whole event that only lacked its newline
             detail = "the line that was sealed here was changed or removed"
-            self._findings.append(
-                AuditFinding(self._name, number, AuditFindingKind.TAMPERED, detail)
-            )
+            self._report(number, AuditFindingKind.TAMPERED, detail)
         return []
 
     def _report_non_events(self, numbers: range, torn: list[bytes], *, sealed: bool) -> None:
@@ -162,17 +164,11 @@ class AuditFileExtractor(_EventExtractor):
             detail = "this is not an event"
             if len(unexplained) > 1:
                 detail = f"lines {unexplained[0]} to {unexplained[-1]} are not events"
-            self._findings.append(
-                AuditFinding(self._name, unexplained[0], AuditFindingKind.TAMPERED, detail)
-            )
+            self._report(unexplained[0], AuditFindingKind.TAMPERED, detail)
         if torn:
             legacy_fields = {"length": len(b"\n".join(torn)), "sealed": sealed}
             detail = "a crash truncated this line" if any(torn) else "this line is blank"
-            self._findings.append(
-                AuditFinding(
-                    self._name, numbers[-len(torn)], AuditFindingKind.TORN, detail, legacy_fields
-                )
-            )
+            self._report(numbers[-len(torn)], AuditFindingKind.TORN, detail, **legacy_fields)
 
 
 class RecordingExtractor(_EventExtractor):
@@ -213,7 +209,7 @@ class RecordingExtractor(_EventExtractor):
 
     def _report_unreadable(self, number: int, detail: str) -> int:
         """Add an `unreadable` finding, and return its index for `_mark_torn`."""
-        self._findings.append(AuditFinding(self._name, number, AuditFindingKind.UNREADABLE, detail))
+        self._report(number, AuditFindingKind.UNREADABLE, detail)
         return len(self._findings) - 1
 
     def _mark_torn(self, index: int, length: int) -> None:

@@ -153,7 +153,7 @@ def build_history_entries(records: Iterable[AuditRecord]) -> list[HistoryEntry]:
                 )
             continue
         if record["event"] in _STANDALONE_EVENTS:
-            entries += [entry] if (entry := _build_standalone_entry(record)) is not None else []
+            entries.append(_build_standalone_entry(record))
             continue
         op, _, step = _get_text_field(record, "op").partition("/")
         at = datetime.fromisoformat(record["ts"])
@@ -267,7 +267,7 @@ def _is_expected_failure(record: AuditRecord, step: str) -> bool:
     return error.partition(":")[0] in set(Reason)
 
 
-def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
+def _build_standalone_entry(record: AuditRecord) -> HistoryEntry:
     """Return the entry for an event outside any operation: a command, finding or spending alert."""
     name = record["event"]
     by = _get_text_field(record, "by")

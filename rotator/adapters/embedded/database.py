@@ -17,6 +17,7 @@ from rotator.adapters.embedded.errors import (
     locked_error,
     translate_os_error,
     translate_sqlite_error,
+    translating_os_errors,
 )
 from rotator.adapters.embedded.files import StoreDirectory
 from rotator.adapters.embedded.lock import LOCK_NAME, SharedLock
@@ -254,11 +255,8 @@ class Database:
         """
         if not self._allow_moved:
             reject_if_moved(self.directory)
-        try:
-            with self._creation_lock:
-                location = self._prepare_file(operation, timeout)
-        except OSError as error:
-            raise translate_os_error(operation, self.path, error) from None
+        with translating_os_errors(operation, self.path), self._creation_lock:
+            location = self._prepare_file(operation, timeout)
         self._opened_file = self._opened_file or self._identify_file(operation)
         connection = sqlite3.connect(
             location, timeout=timeout, isolation_level=None, check_same_thread=False

@@ -10,7 +10,7 @@ import json
 import os
 from typing import NamedTuple
 
-from rotator.adapters.embedded.errors import translate_os_error
+from rotator.adapters.embedded.errors import translating_os_errors
 from rotator.adapters.embedded.files import StoreDirectory
 from rotator.errors import STORE, RejectedError
 
@@ -31,10 +31,8 @@ def read_move_marker(directory: StoreDirectory) -> MoveMarker | None:
     """
     operation = "open the store"
     path = directory.path / MARKER_NAME
-    try:
+    with translating_os_errors(operation, directory.path):
         file = directory.read(MARKER_NAME)
-    except OSError as error:
-        raise translate_os_error(operation, directory.path, error) from None
     if file is None:
         return None
     try:
@@ -49,14 +47,12 @@ def read_move_marker(directory: StoreDirectory) -> MoveMarker | None:
 def write_move_marker(directory: StoreDirectory, marker: MoveMarker | None) -> None:
     """Replace the marker, or remove it if `marker` is None."""
     path = directory.path / MARKER_NAME
-    try:
+    with translating_os_errors("mark the store as moved", path):
         if marker is None:
             path.unlink(missing_ok=True)
         else:
             document = {"destination": marker.destination, "complete": marker.is_complete}
             directory.install(MARKER_NAME, f"{json.dumps(document)}\n".encode())
-    except OSError as error:
-        raise translate_os_error("mark the store as moved", path, error) from None
 
 
 def reject_if_moved(directory: StoreDirectory) -> None:

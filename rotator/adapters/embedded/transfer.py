@@ -7,7 +7,7 @@ import os
 import sqlite3
 import stat
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -127,16 +127,10 @@ class MovingStore(EmbeddedStore):
                 advice = "check that no other process uses that directory"
                 raise RejectedError(STORE, _OPERATION, detail, advice)
 
-    @contextmanager
-    def _open(self, directory: Path, *, may_create: bool) -> Iterator[Database]:
-        """Yield the database of the store in another directory, and close it afterwards."""
-        database = replace(self._settings, directory=directory).create_database(
-            may_create=may_create
-        )
-        try:
-            yield database
-        finally:
-            database.close()
+    def _open(self, directory: Path, *, may_create: bool) -> closing[Database]:
+        """Return the database of the store in another directory, for a block that closes it."""
+        settings = replace(self._settings, directory=directory)
+        return closing(settings.create_database(may_create=may_create))
 
 
 def _iter_rows(connection: sqlite3.Connection) -> Iterator[tuple[str, tuple[object, ...]]]:
