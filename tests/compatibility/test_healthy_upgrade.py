@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from datetime import datetime
 
 import hvac
 import pytest
@@ -78,6 +79,18 @@ class Installation:
         }
         return [result.returncode for result in results.values()], keys
 
+    def assert_same_dates(self) -> None:
+        """Both versions must agree on each next rotation, and on the end of each old key's stage."""
+
+        def list_dates(program) -> list[float]:
+            targets = json.loads(program.run("status", "--all", "--json").stdout)["targets"]
+            dates = [target["next_due"] for target in targets]
+            dates += [key["until"] for target in targets for key in target["retiring"]]
+            return [datetime.fromisoformat(date).timestamp() for date in dates]
+
+        # Each run converts the dates from Vault's clock, which it has read a moment earlier.
+        assert list_dates(self.new) == pytest.approx(list_dates(self.old), abs=60, rel=0)
+
     def run_daemon(self) -> None:
         """Run the new daemon until it has pinged and resynced. It sends its alerts as it stops."""
         self.pings.clear()
@@ -119,6 +132,7 @@ def upgrade_and_downgrade(installation) -> list[int]:
     codes, keys = installation.operate(installation.old)
     issued = stand.issued()
 
+    installation.assert_same_dates()
     assert installation.operate(installation.new) == (codes, keys)
     installation.run_daemon()
     assert stand.issued() == issued
@@ -127,6 +141,7 @@ def upgrade_and_downgrade(installation) -> list[int]:
     (new_key,) = stand.issued().keys() - issued.keys()
     keys["search"].insert(0, new_key)
     assert installation.operate(installation.old) == (codes, keys)
+    installation.assert_same_dates()
     assert all(map(stand.sandbox.account.works, stand.issued()))
 
     installation.new.do("notify test")
