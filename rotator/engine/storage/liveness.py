@@ -95,35 +95,24 @@ def write_liveness(
             return LivenessResult(audit_error)
         now = record.vault_time
         previous = _decode_last_run(record)
-        is_another_running = (
-            previous is not None
-            and previous.holder != context.identity.holder
-            and previous.is_daemon_running(now)
-        )
-        if is_another_running and not is_ready:
-            return LivenessResult(audit_error)
-        # A process that has rejected no reload must not hide that another daemon has.
-        would_hide_reload = (
-            is_another_running
-            and previous is not None
-            and bool(previous.reload_error)
-            and not reload_error
-        )
-        has_same_config = (
-            previous is not None
-            and previous.rules_digest == rules_digest
-            and previous.reload_error == reload_error
-        )
-        is_unchanged = (
-            previous is not None
-            and previous.can_write_audit == can_write_audit
-            and (has_same_config or would_hide_reload)
-            and (previous.holder == context.identity.holder or not takes_over)
-        )
-        if previous is not None and is_unchanged and previous.is_healthy(now):
-            remaining = previous.at + LIVENESS_INTERVAL - now
-            if timedelta() < remaining <= LIVENESS_INTERVAL and previous.is_daemon_running(now):
-                return LivenessResult(audit_error, due_in_seconds=remaining.total_seconds())
+        if previous is not None and previous.is_daemon_running(now):
+            is_another = previous.holder != context.identity.holder
+            if is_another and not is_ready:
+                return LivenessResult(audit_error)
+            # A process that has rejected no reload must not hide that another daemon has.
+            would_hide_reload = is_another and bool(previous.reload_error) and not reload_error
+            has_same_config = (
+                previous.rules_digest == rules_digest and previous.reload_error == reload_error
+            )
+            is_unchanged = (
+                previous.can_write_audit == can_write_audit
+                and (has_same_config or would_hide_reload)
+                and not (is_another and takes_over)
+            )
+            if is_unchanged and previous.is_healthy(now):
+                remaining = previous.at + LIVENESS_INTERVAL - now
+                if timedelta() < remaining <= LIVENESS_INTERVAL:
+                    return LivenessResult(audit_error, due_in_seconds=remaining.total_seconds())
         next_at = now + LIVENESS_INTERVAL if is_daemon else None
         history = RunHistory() if previous is None or is_daemon else previous.history
         if is_unattended:
