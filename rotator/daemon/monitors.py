@@ -114,8 +114,7 @@ def _monitor_exempt_keys(seen: AccountObservation) -> AccountReport | None:
     checked = {}
     for snapshot in seen.snapshots:
         target = snapshot.target
-        ledger = snapshot.observed_ledger.ledger
-        served = ledger.served if ledger is not None and target.is_configured else None
+        served = snapshot.served if target.is_configured else None
         if served is not None and served.limit_kept and (key := listing.keys.get(served.hash)):
             checked[EXEMPT_SUBJECT_PREFIX + target.name] = AlertSet(listing.started_at)
             problems.append(check_exempt_key(target, served, key, listing.started_at))

@@ -12,7 +12,7 @@ from rotator.core.model.backoff import FailureCause, build_next_failure
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import AccessState, Target
-from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.state import DaemonState, require_context
 from rotator.daemon.controller.target_registry import SettingsState
 from rotator.daemon.controller.timers import TimerScheduler
 from rotator.daemon.controller.workers import TaskPriority, WorkerPool
@@ -112,8 +112,7 @@ class Reconciler:
         The customer goes before bulk work, here and at the rate limiter. The keys are looked up,
         because the next listing may be a minute away.
         """
-        assert self._state.context is not None
-        rate_limiter = self._state.context.rate_limiter
+        rate_limiter = require_context(self._state).rate_limiter
         name = target.name
 
         def work() -> None:

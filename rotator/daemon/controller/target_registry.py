@@ -383,22 +383,14 @@ def _log_external_rotation(previous: ReconcileReport | None, current: ReconcileR
     Nothing is logged if either report lacks a ledger, if no key is served now, or if this reconcile
     rotated or rolled back a key itself.
     """
-    served = [
-        report.snapshot.ledger.served
-        for report in (previous, current)
-        if report is not None
-        and report.snapshot is not None
-        and report.snapshot.observed_ledger.ledger is not None
-    ]
-    if (
-        len(served) < 2
-        or served[1] is None
-        or {RotateKey, RollBackKey}.intersection(current.executed_actions)
-    ):
+    if previous is None or previous.ledger is None or current.ledger is None:
         return
-    if served[0] is None or served[0].hash != served[1].hash:
+    served = current.ledger.served
+    if served is None or {RotateKey, RollBackKey}.intersection(current.executed_actions):
+        return
+    if previous.ledger.served is None or previous.ledger.served.hash != served.hash:
         message = "target %s: now serves key %s, published by a command or another process"
-        _log.info(message, current.target.name, short_hash(served[1].hash))
+        _log.info(message, current.target.name, short_hash(served.hash))
 
 
 def _find_blocking_plan(report: ReconcileReport) -> Plan | None:
