@@ -36,11 +36,7 @@ from rotator.services.add.vault import STRIP_PASTE
 from rotator.services.add.workflow import prepare_targets, require_same_base_url, save_config
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.clock import current_time
-from rotator.services.common.config_file import (
-    find_manual_edit,
-    lock_config,
-    read_config,
-)
+from rotator.services.common.config_file import find_manual_edit, lock_config, read_config
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.common.management_key import hash_management_key, list_exposure_warnings

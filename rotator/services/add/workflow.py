@@ -69,7 +69,7 @@ from rotator.services.common.config_file import (
     read_config,
     write_config,
 )
-from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.common.operation_runner import (
     OperationResults,
@@ -329,13 +329,7 @@ def prepare_targets(
         context = replace(context, refresh_target=lambda target: target)
         for target in (target for target in targets if target.name in plans):
             plan = plans[target.name]
-            operation = Operation.start(
-                context,
-                target,
-                operator=current_operator(),
-                timeout=operation_timeout(config, None),
-                on_progress=caller.warn,
-            )
+            operation = caller.start_operation(context, target, operation_timeout(config, None))
             operation.audit(
                 "add", _format_audit_detail(plan), plan.imported_key or plan.replaced_key
             )

@@ -16,7 +16,9 @@ from itertools import count
 from typing import BinaryIO, TypeVar
 
 from rotator.config import Config
+from rotator.core.target import Target
 from rotator.engine.context import Context, WaitDisplay
+from rotator.engine.operations.operation import Operation
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.common.errors import CancelledError, InvalidRequestError
 from rotator.wiring import Runtime, create_runtime
@@ -69,6 +71,12 @@ class Caller:
 
         self.on_progress(label, 0, total)
         return finish_item
+
+    def start_operation(self, context: Context, target: Target, timeout: float) -> Operation:
+        """Start an operation in the current operator's name, which reports its progress here."""
+        return Operation.start(
+            context, target, operator=current_operator(), timeout=timeout, on_progress=self.warn
+        )
 
 
 @contextmanager

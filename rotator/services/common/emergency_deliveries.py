@@ -11,8 +11,7 @@ from rotator.core.model.outcome import Outcome
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.operations.deliver import finish_emergency
-from rotator.engine.operations.operation import Operation
-from rotator.services.common.connection import Caller, current_operator
+from rotator.services.common.connection import Caller
 
 _TIMEOUT_SECONDS = 15.0
 """How long a delivery waits for other processes. Hooks have their own timeout."""
@@ -75,11 +74,5 @@ class EmergencyDeliveries:
         # The earlier delivery was queued first, so it has a thread. It may have met this key.
         if earlier is not None and earlier.result().new == outcome.new:
             return earlier.result()
-        operation = Operation.start(
-            self._context,
-            target,
-            operator=current_operator(),
-            timeout=_TIMEOUT_SECONDS,
-            on_progress=self._caller.warn,
-        )
+        operation = self._caller.start_operation(self._context, target, _TIMEOUT_SECONDS)
         return finish_emergency(operation, replace(outcome, detail=""))

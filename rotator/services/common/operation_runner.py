@@ -19,7 +19,6 @@ from rotator.engine.storage.ledger_changes import record_ledger_changes
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.common.connection import (
     Caller,
-    current_operator,
     map_in_threads,
     open_runtime,
 )
@@ -110,9 +109,7 @@ def run_operations(
         if names is not None:
             targets = resolve_targets(config, targets, names, describe_unserved_customers(runtime))
         confirm(context, targets)
-        run = partial(
-            _operate_and_deliver if emergency else operate_on_targets, config, context, caller
-        )
+        run = partial(operate_on_targets, config, context, caller, emergency=emergency)
         deadline = context.clock.monotonic() + (timeout.total_seconds() if timeout else math.inf)
         results = run(targets, operate, timeout=timeout, on_outcome=report_or_postpone)
         if retry_missing is not None and missing_keys:
@@ -153,6 +150,7 @@ def operate_on_targets(
     *,
     timeout: timedelta | None,
     on_outcome: Callable[[Outcome], None],
+    emergency: bool = False,
 ) -> OperationResults:
     """Call `operate` for each target in a thread pool, and return the outcomes in target order.
 
@@ -169,48 +167,27 @@ def operate_on_targets(
     finish_target = caller.start_task("Targets", len(targets))
 
     def run_operation(target: Target) -> Outcome:
-        operation = Operation.start(
-            context, target, operator=current_operator(), timeout=seconds, on_progress=caller.warn
-        )
+        operation = caller.start_operation(context, target, seconds)
         try:
             outcome = operate(operation)
         except (ServiceError, AuditUnavailableError) as error:
             reason = Reason(error.reason)
             outcome = Outcome(target.name, ResultCode.FAILED, reason=reason, detail=str(error))
+        if emergency:
+            deliveries.start(outcome)
         on_outcome(outcome)
         finish_target()
         return outcome
 
-    try:
-        outcomes = map_in_threads(config.daemon.workers, run_operation, targets)
-    except UnknownKeyError as error:
-        raise InvalidRequestError(str(error)) from None
-    outcomes = [_add_propagation_delay(context, outcome) for outcome in outcomes]
-    warn_about_propagation(context, caller)
-    return OperationResults(tuple(outcomes), context.rate_limiter.blocked_reason() is not None)
-
-
-def _operate_and_deliver(
-    config: Config,
-    context: Context,
-    caller: Caller,
-    targets: Iterable[Target],
-    operate: Callable[[Operation], Outcome],
-    *,
-    timeout: timedelta | None,
-    on_outcome: Callable[[Outcome], None],
-) -> OperationResults:
-    """Like `operate_on_targets`, but deliver an emergency's new key as each target finishes."""
     with closing(EmergencyDeliveries(context, caller)) as deliveries:
-
-        def deliver(outcome: Outcome) -> None:
-            deliveries.start(outcome)
-            on_outcome(outcome)
-
-        results = operate_on_targets(
-            config, context, caller, targets, operate, timeout=timeout, on_outcome=deliver
-        )
-        return replace(results, outcomes=deliveries.finish(results.outcomes))
+        try:
+            outcomes = map_in_threads(config.daemon.workers, run_operation, targets)
+        except UnknownKeyError as error:
+            raise InvalidRequestError(str(error)) from None
+        outcomes = [_add_propagation_delay(context, outcome) for outcome in outcomes]
+        warn_about_propagation(context, caller)
+        finished = deliveries.finish(outcomes) if emergency else tuple(outcomes)
+    return OperationResults(finished, context.rate_limiter.blocked_reason() is not None)
 
 
 def operation_timeout(config: Config, requested: timedelta | None) -> float:

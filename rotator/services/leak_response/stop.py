@@ -25,7 +25,6 @@ from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.key_rule.change import keep_disabled
 from rotator.engine.observation.peer_ledgers import observe_stale_peers
 from rotator.engine.operations.emergency import stop_leak
-from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.audit import audit_command
 from rotator.engine.storage.key_records import may_enable_later
 from rotator.errors import ServiceError
@@ -219,12 +218,8 @@ class KeyStopper:
     def _run_emergency_rotation(self, name: str) -> Outcome:
         """Stop the key through the named target. Return a failure as an outcome, not an error."""
         (target,) = (target for target in self._scope.targets if target.name == name)
-        operation = Operation.start(
-            self._context,
-            target,
-            operator=current_operator(),
-            timeout=_REPLACEMENT_TIMEOUT_SECONDS,
-            on_progress=self._scope.caller.warn,
+        operation = self._scope.caller.start_operation(
+            self._context, target, _REPLACEMENT_TIMEOUT_SECONDS
         )
         try:
             return stop_leak(operation, self._key.issued.hash)
