@@ -131,8 +131,12 @@ class _Delivery:
             except RotatorError:  # not `finally`, because this check could replace an interrupt
                 self._require_same_served_key()
                 raise
-            self._require_same_served_key()
-            self._record_result()
+            # A new plan would run the hooks again, so a lost race repeats only the final checks.
+            for _ in range(_MAX_WRITE_ATTEMPTS):
+                self._require_same_served_key()
+                if self._record_result():
+                    return
+            raise ActionFailedError(Reason.CONFLICT, is_expected=True)
 
     def _begin_repair(self) -> None:
         """Count a repair, make the delivery pending again, and report why.
@@ -200,8 +204,11 @@ class _Delivery:
         if not ledger.is_delivery_pending or ledger.failure not in (None, snapshot.ledger.failure):
             raise ActionFailedError(Reason.CONFLICT, "already attempted", is_expected=True)
 
-    def _record_result(self) -> None:
-        """Record the delivery, or else store its progress and raise `ActionFailedError`."""
+    def _record_result(self) -> bool:
+        """Record the delivery, or else store its progress and raise `ActionFailedError`.
+
+        Returns False if another process has changed the ledger since it was last read.
+        """
         delivers_key = self._attempt.snapshot.delivers_key
         if delivers_key:
             target = self._attempt.snapshot.target
@@ -220,11 +227,15 @@ class _Delivery:
                 Reason.HOOK_FAILED, " ".join(self._problems)
             ) from self._first_error
         if self._attempt.snapshot.detached_hooks is not None and self._leave_pending():
-            return
+            return True
         self._save_progress(DeliveryProgress())
         # Without files and push hooks, applications could read the key once it was published.
         delivered_at = self._attempt.latest_now() if delivers_key else None
-        self._attempt.edit_ledger(edits.RecordDelivery(self._served.hash, delivered_at))
+        try:
+            self._attempt.edit_ledger(edits.RecordDelivery(self._served.hash, delivered_at))
+        except ActionFailedError:
+            return False
+        return True
 
     def _leave_pending(self) -> bool:
         """Keep the delivery pending, so that a detached hook runs once it has the target's new name.

@@ -8,6 +8,7 @@ import pytest
 from greenlet import getcurrent, greenlet
 
 from rotator.core.model.request import OperatorRequest
+from rotator.engine.operations.hold import place_hold
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import TransientError
@@ -184,3 +185,18 @@ def test_a_delivery_that_was_pending_in_a_lost_ledger_is_made_up_for() -> None:
     ledger_removed(harness)
     harness.run_for(HOUR)
     assert harness.applications.pushed["app"] == harness.served_hash()
+
+
+def test_a_ledger_write_just_before_the_record_of_a_delivery_repeats_no_hook() -> None:
+    harness = started()
+    rival = operation(harness.start_process().context, harness.targets[0])
+
+    def hold_before_record(harness: DeliveryHarness) -> None:
+        before_first(harness, "vault.write_ledger", lambda _: place_hold(rival, "freeze"))
+
+    before_first(harness, "hook.restart", hold_before_record)
+    harness.faults.calls.clear()
+    harness.run()
+    assert harness.ledger().hold is not None
+    assert not harness.ledger().is_delivery_pending
+    assert harness.faults.calls.count("hook.restart") == 1
