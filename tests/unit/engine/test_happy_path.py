@@ -68,7 +68,8 @@ def test_a_requested_rotation_happens_once() -> None:
     second = harness.served_hash()
     assert second != first
     assert report.snapshot is not None
-    assert report.snapshot.request == OperatorRequest(baseline=RequestBaseline(served_hash=first))
+    baseline = RequestBaseline(served_hash=first)
+    assert report.snapshot.request == OperatorRequest(baseline=baseline, published_keys=1)
     harness.run(request=report.snapshot.request)
     assert harness.served_hash() == second
 
