@@ -224,13 +224,14 @@ def plan_secret_drift(snapshot: Snapshot) -> Plan | None:  # noqa: C901
     lookup = snapshot.find_lookup(value.sha256)
     if lookup is None:
         return Plan(Reason.VALUE_MOVED, needs=(NeedKeyLookup(value.sha256),))
-    if lookup.key is not None:
-        return _plan_adopt_new_value(snapshot, lookup.key)
     for entry in ledger.deleted:
         if entry.value_sha256 == value.sha256:
             # The key was put back during or after its deletion. As an invalid served key it gets
-            # replaced, whereas a foreign value would stay and keep applications failing.
+            # replaced, whereas a foreign value would stay and keep applications failing. If the key
+            # survived a wrong "not found", adopting it would forget that it leaked.
             return _plan_record_put_back(snapshot, build_restored_key(snapshot, entry))
+    if lookup.key is not None:
+        return _plan_adopt_new_value(snapshot, lookup.key)
     return _plan_record_foreign_value(snapshot)
 
 

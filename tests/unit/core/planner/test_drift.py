@@ -948,3 +948,14 @@ def test_a_deleted_key_put_back_is_the_served_one_among_several_that_were_delete
         lookups=key_lookups(gone=(FOREIGN_DIGEST,)),
     )
     assert plan(unrecognized).reason is Reason.FOREIGN_VALUE
+
+
+def test_a_leaked_key_that_survived_its_deletion_is_still_leaked_when_it_is_put_back() -> None:
+    observed = snapshot(
+        ledger(deleted=(quarantined(B, compromised=True, delete_claimed=True),)),
+        secret=observed_secret(4, B),
+        lookups=key_lookups(issued(A), issued(B, disabled=True)),
+    )
+    recorded = after(observed, plan(observed))
+    assert (recorded.served.hash, recorded.served.compromised) == (B, True)
+    assert recorded.put_back.hash == B
