@@ -344,8 +344,14 @@ def compute_stage_with_peers(
                 first_since=peer_key.first_since,
                 secret_recreated=peer_key.secret_recreated,
                 disabled_at=peer_key.disabled_at,
+                disable_claimed=peer_key.disable_claimed,
             )
             records.append((with_peer_times, peer.policy))
+    # One target can enable and disable the key unnoticed by the others, which restarts every
+    # quarantine. A time without a claim only says when a target found the key disabled.
+    disables = [key.disabled_at for key, _ in records if key.disabled_at and key.disable_claimed]
+    if len(records) > 1 and disables:
+        records += [(replace(key, disabled_at=max(disables)), policy) for key, policy in records]
     stages = (
         _compute_stage_with_activity(snapshot, key, policy, lookup) for key, policy in records
     )
