@@ -68,7 +68,7 @@ def prune_activity_times(ledger: Ledger) -> Ledger:
     enabled = {key.hash for key in ledger.retiring if key.disabled_at is None}
     for name in ActivityTime:
         kept = {key: at for key, at in _get_entry(ledger, name).items() if key in enabled}
-        ledger = ledger.with_extension(name.value, None).with_extension(name.value, kept or None)
+        ledger = ledger.with_extension(name.value, kept or None)
     return ledger
 
 

@@ -59,5 +59,4 @@ def _get_entries(ledger: Ledger) -> dict[str, Any]:
 
 def _with_entries(ledger: Ledger, entries: Mapping[str, Any]) -> Ledger:
     kept = {key: entry for key, entry in entries.items() if ledger.tracks_key(key)}
-    cleared = ledger.with_extension(_EXPECTED_LIMITS, None)
-    return cleared.with_extension(_EXPECTED_LIMITS, kept or None)
+    return ledger.with_extension(_EXPECTED_LIMITS, kept or None)

@@ -43,12 +43,11 @@ class RecordSchedule:
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the ledger with the schedule, and without the change of a key that was replaced."""
         edited = ledger.with_extension(_SCHEDULE, _describe(self.policy))
-        edited = edited.with_extension(_CHANGED_AT, None)
+        change = None
         changed_at = find_schedule_change(ledger, self.policy, self.at)
         if changed_at is not None and ledger.served is not None:
             change = {ledger.served.hash: changed_at.isoformat()}
-            edited = edited.with_extension(_CHANGED_AT, change)
-        return ledger if edited == ledger else edited
+        return edited.with_extension(_CHANGED_AT, change)
 
 
 def get_stored_schedule(ledger: Ledger) -> str | None:
