@@ -54,6 +54,7 @@ from rotator.core.rules.conditions import check_access_expired, check_too_many_i
 from rotator.core.rules.desired_state import compute_desired_state, is_compromised
 from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.scheduling.schedule import get_rotation_period
+from rotator.core.spending.exemptions import needs_exemption
 from rotator.core.target import AccessState, OnDisabledAction
 
 MISSING_KEY_ADVICE = (
@@ -227,9 +228,11 @@ def plan_secret_drift(snapshot: Snapshot) -> Plan | None:  # noqa: C901
     for entry in ledger.deleted:
         if entry.value_sha256 == value.sha256:
             # The key was put back during or after its deletion. As an invalid served key it gets
-            # replaced, whereas a foreign value would stay and keep applications failing. If the key
-            # survived a wrong "not found", adopting it would forget that it leaked.
-            return _plan_record_put_back(snapshot, build_restored_key(snapshot, entry))
+            # replaced, whereas a foreign value would stay and keep applications failing.
+            served = build_restored_key(snapshot, entry)
+            if lookup.key is not None:  # it survived a wrong "not found", but its exemption did not
+                served = replace(served, limit_kept=needs_exemption(snapshot, served, lookup.key))
+            return _plan_record_put_back(snapshot, served)
     if lookup.key is not None:
         return _plan_adopt_new_value(snapshot, lookup.key)
     return _plan_record_foreign_value(snapshot)

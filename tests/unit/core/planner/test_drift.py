@@ -959,3 +959,14 @@ def test_a_leaked_key_that_survived_its_deletion_is_still_leaked_when_it_is_put_
     recorded = after(observed, plan(observed))
     assert (recorded.served.hash, recorded.served.compromised) == (B, True)
     assert recorded.put_back.hash == B
+
+
+def test_a_put_back_key_that_survived_its_deletion_is_not_limited_below_its_spending() -> None:
+    key = issued(B, name="console", usage=100.0, credits=SpendCounters(100.0, 100.0, 100.0, 100.0))
+    observed = snapshot(
+        ledger(deleted=(retiring(B, minted_by_us=False),)),
+        target=target(key=KeySettings(limit=10.0, limit_reset="monthly")),
+        secret=observed_secret(4, B),
+        lookups=key_lookups(issued(A), key),
+    )
+    assert after(observed, plan(observed)).served.limit_kept
