@@ -208,6 +208,7 @@ class SimulationChecker(InvariantChecker):
         self._ledger_changed_at: dict[str, datetime] = {}
         self._versions_restarted_at: dict[str, datetime] = {}
         self._lost_raw_claims: list[tuple[str, str, datetime]] = []
+        self._lost_deactivations: dict[tuple[str, str], datetime] = {}
         self._compromised_at: dict[str, datetime] = {}
         self._may_overwrite: set[str] = set()
         self.secret_read_at: dict[tuple[str, str], datetime] = {}
@@ -685,7 +686,11 @@ class SimulationChecker(InvariantChecker):
         if until is not None and until == self._ledger_changed_at.get(name):
             # An operator changed the ledger, and the holder of its claim cannot know that yet.
             until += self.claim_timeout
-        if self.sent is None or until is None or until < self.sent.at:
+        if self.sent is None or until is None:
+            return False
+        # Nor can it know that an emergency has taken that claim and resumed the target.
+        claimed_until = self._lost_deactivations.get((self.sent.holder, key_hash), until)
+        if max(until, claimed_until) < self.sent.at:
             return False
         self._check_ours(key_hash, "disabled")
         self.deactivated.add(name)
@@ -819,17 +824,20 @@ class SimulationChecker(InvariantChecker):
             return
         before, after = ((version.data or {}).get("claim") for version in versions[-2:])
         if before and not after and before["holder"] != self.sent.holder:
-            self._record_takeover(before)
+            self._record_takeover(path, before)
 
-    def _record_takeover(self, claim: dict[str, Any]) -> None:
+    def _record_takeover(self, path: str, claim: dict[str, Any]) -> None:
         """Record a lost claim. Its holder cannot know, and may continue for one claim timeout."""
         expires_at = self.account.now() + timedelta(seconds=claim["timeout"])
         self._lost_raw_claims.append((claim["holder"], claim["kind"], expires_at))
+        name = path.removeprefix(f"{FakeLedgers.prefix}targets/")
+        if claim["kind"] == ClaimKind.DISABLE and name in self.deactivated_at:
+            self._lost_deactivations[claim["holder"], claim["key"]] = expires_at
 
     def _may_replace_claim(self, path: str, before: dict[str, Any], claim: dict[str, Any]) -> bool:
         now = self.account.now()
         if claim["holder"] in self.emergencies and before["kind"] != ClaimKind.ROLLBACK:
-            self._record_takeover(before)
+            self._record_takeover(path, before)
             return True
         return self._versions_restarted(path) or any(
             (holder, kind) == (claim["holder"], claim["kind"]) and now < expires_at

@@ -201,6 +201,13 @@ def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is
     assert sim.account.accepts(checker.serving["app0"])
 
 
+def test_a_target_works_after_an_emergency_resumes_it_during_the_disable_of_its_key() -> None:
+    sim, broken = run_scenario(generate_scenario(1798815338120))
+    assert broken is None
+    assert sim.checker._lost_deactivations
+    assert sim.account.accepts(sim.checker.serving["app0"])
+
+
 def test_a_leaked_key_that_is_enabled_after_its_rollback_has_ended_is_disabled_again() -> None:
     scenario = pinned_scenario(1798671005240)
     injections = tuple(step for step in scenario.injections if step.name not in VAULT_ACTIONS)
