@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import MAX_OTHER_REFS, TrackedKey
+from rotator.core.ledger.model import MAX_OTHER_REFS, RemovalMode, RetiringKey, TrackedKey
 from rotator.core.model.actions import Finding, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
@@ -35,6 +35,9 @@ def check_key_used_elsewhere(snapshot: Snapshot, key: TrackedKey) -> Finding | N
             advice.append(
                 f"{field} holds it: give that field a new key ({rotate_hint}), or remove the field."
             )
+    is_immediate = isinstance(key, RetiringKey) and key.removal is RemovalMode.AT_ONCE
+    if advice and is_immediate and not key.compromised:
+        advice.append("The old key is then disabled without a grace period.")
     return Finding(Reason.STILL_SERVED, " ".join(advice), key.hash) if advice else None
 
 

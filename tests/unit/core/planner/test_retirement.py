@@ -553,6 +553,19 @@ def test_a_leaked_key_stays_enabled_only_while_a_target_serves_it(
     )
 
 
+def test_the_advice_for_a_retired_shared_key_warns_that_no_grace_period_follows() -> None:
+    retired = retiring(why=Reason.RETIRED, removal=RemovalMode.AT_ONCE)
+    (finding,) = plan(retiring_snapshot(retired, served_by_peers={B: frozenset({"crm"})})).findings
+    assert finding.detail == (
+        "To give crm a new key, run `rotator rotate crm`. "
+        "The old key is then disabled without a grace period."
+    )
+    # Nothing should make an operator hesitate to replace a leaked key.
+    leaked = retiring(why=Reason.COMPROMISED)
+    (finding,) = plan(retiring_snapshot(leaked, served_by_peers={B: frozenset({"crm"})})).findings
+    assert "grace" not in finding.detail
+
+
 def test_a_blocked_removal_is_reported_with_details() -> None:
     twice = retiring_snapshot(retiring(), served_by_peers={B: frozenset({"payroll", "crm"})})
     assert plan(twice).findings == (
