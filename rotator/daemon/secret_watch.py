@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime
 
+from rotator.core.rules.conditions import check_claim_in_progress
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import Job, JobSet
@@ -70,7 +71,7 @@ class SecretWatchJob:
                 self._reconciler.enqueue(target.name)
 
     def _queue_changed_ledgers(self, context: Context) -> None:
-        """Queue the targets whose ledgers a command has changed, for example by placing a hold.
+        """Queue the claimed targets, and those whose ledgers a command such as `hold` has changed.
 
         This first waits for one polling interval, and does nothing during a shutdown. A failed read
         of the index of changed ledgers is only logged.
@@ -82,8 +83,9 @@ class SecretWatchJob:
         except ServiceError as error:
             _log.info("failed to read the index of changed ledgers, will retry: %s", error)
             return
-        for snapshot in self._state.registry.snapshots(changes):
-            if is_snapshot_outdated(snapshot, changes):
+        for snapshot in self._state.registry.snapshots():
+            # A claim usually ends long before its timeout, and that changes no secret or key.
+            if check_claim_in_progress(snapshot) or is_snapshot_outdated(snapshot, changes):
                 self._reconciler.enqueue(snapshot.target.name)
 
     def _poll_secrets(self) -> None:
