@@ -35,9 +35,9 @@ def check_key_used_elsewhere(snapshot: Snapshot, key: TrackedKey) -> Finding | N
             advice.append(
                 f"{field} holds it: give that field a new key ({rotate_hint}), or remove the field."
             )
-    is_immediate = isinstance(key, RetiringKey) and key.removal is RemovalMode.AT_ONCE
-    if advice and is_immediate and not key.compromised:
-        advice.append("The old key is then disabled without a grace period.")
+    removal = key.removal if isinstance(key, RetiringKey) and key.disabled_at is None else None
+    if advice and removal is RemovalMode.AT_ONCE and not key.compromised:
+        advice.append("Once no other field holds the key, it is disabled without a grace period.")
     return Finding(Reason.STILL_SERVED, " ".join(advice), key.hash) if advice else None
 
 

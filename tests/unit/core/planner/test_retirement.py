@@ -35,6 +35,7 @@ from rotator.core.model.actions import (
 from rotator.core.model.snapshot import ObservedValue, Snapshot, UnmanagedRef
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage, compute_stage
+from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.switching import LIKELY_CAUSES
 from rotator.core.target import (
     AccessState,
@@ -558,12 +559,15 @@ def test_the_advice_for_a_retired_shared_key_warns_that_no_grace_period_follows(
     (finding,) = plan(retiring_snapshot(retired, served_by_peers={B: frozenset({"crm"})})).findings
     assert finding.detail == (
         "To give crm a new key, run `rotator rotate crm`. "
-        "The old key is then disabled without a grace period."
+        "Once no other field holds the key, it is disabled without a grace period."
     )
     # Nothing should make an operator hesitate to replace a leaked key.
     leaked = retiring(why=Reason.COMPROMISED)
     (finding,) = plan(retiring_snapshot(leaked, served_by_peers={B: frozenset({"crm"})})).findings
     assert "grace" not in finding.detail
+    disabled = replace(retired, disabled_at=NOW)
+    observed = retiring_snapshot(disabled, served_by_peers={B: frozenset({"crm"})})
+    assert "grace" not in check_key_used_elsewhere(observed, disabled).detail
 
 
 def test_a_blocked_removal_is_reported_with_details() -> None:
