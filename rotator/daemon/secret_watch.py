@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime
 
-from rotator.core.rules.conditions import check_claim_in_progress
+from rotator.core.reasons import Reason
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import Job, JobSet
@@ -83,10 +83,13 @@ class SecretWatchJob:
         except ServiceError as error:
             _log.info("failed to read the index of changed ledgers, will retry: %s", error)
             return
-        for snapshot in self._state.registry.snapshots():
-            # A claim usually ends long before its timeout, and that changes no secret or key.
-            if check_claim_in_progress(snapshot) or is_snapshot_outdated(snapshot, changes):
+        for snapshot in self._state.registry.snapshots(changes):
+            if is_snapshot_outdated(snapshot, changes):
                 self._reconciler.enqueue(snapshot.target.name)
+        # A claim usually ends long before its timeout, and that changes no secret or key.
+        for name, report in self._state.registry.reports().items():
+            if report.plan is not None and report.plan.reason is Reason.CLAIMED:
+                self._reconciler.enqueue(name)
 
     def _poll_secrets(self) -> None:
         """Poll secrets for at most one `daemon.watch` interval, and queue the changed targets.

@@ -122,14 +122,7 @@ def test_a_rotation_by_another_process_is_noticed_by_the_listing(stand: Stand) -
         wait_until_resynced(daemon)
         before = stand.served()
         assert stand.call("rotate", "billing-api").exit_code == 0
-
-        def is_removed() -> bool:
-            # A daemon that noticed the rotation before its end waits for the claim to expire.
-            if daemon.state.registry.reports()["billing-api"].snapshot.claim is not None:
-                daemon._reconciler.enqueue("billing-api")
-            return stand.issued()[before]["deleted"]
-
-        eventually(is_removed, "the daemon removes the old key")
+        eventually(lambda: stand.issued()[before]["deleted"], "the daemon removes the old key")
 
 
 def wait_for_heartbeats(daemon: Daemon, count: int) -> None:
