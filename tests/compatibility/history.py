@@ -28,6 +28,7 @@ COMMITS = {
     "0.12.0": "38ff43c7",
     "0.13.0": "f57e73ba",
     "0.14.0": "6df1b617",
+    "0.15.0": "39ed135d",
 }
 """The last commit of each release, oldest first."""
 
