@@ -102,12 +102,14 @@ def find_table_lines(text: str, path: KeyPath) -> list[slice]:
 
 
 def append_element(text: str, path: KeyPath, value: object) -> str:
-    """Return the text with one more element in a bracketed array. A missing array is created."""
+    """Return the text with one more element in an array. A missing array is created."""
     expected = tomllib.loads(text)
     table = _open_parent(expected, path)
     if path[-1] not in table:
         return set_value(text, path, [value])
     table[path[-1]].append(value)
+    if isinstance(value, dict) and path not in index_value_spans(text):
+        return _verify(_append_array_table(text, path, value), expected, path)
     return _verify(_append_element(text, path, render_inline(value)), expected, path)
 
 
@@ -208,6 +210,13 @@ def _append_element(text: str, path: KeyPath, value: str) -> str:
     text = _insert_line(text, last.stop, f"{indentation}{value},")
     has_comma = text[last.stop :].lstrip(" \t").startswith(",")
     return text if has_comma else _splice(text, slice(last.stop, last.stop), ",")
+
+
+def _append_array_table(text: str, path: KeyPath, table: Mapping[str, object]) -> str:
+    """Return the text with another ``[[path]]`` table below the array's last one."""
+    pairs = (f"{render_key((key,))} = {render_inline(value)}" for key, value in table.items())
+    lines = _detect_newline(text).join(("", f"[[{render_key(path)}]]", *pairs))
+    return _insert_line(text, max(item.span.stop for item in _list_statements(text, path)), lines)
 
 
 def _remove(text: str, path: KeyPath) -> str:

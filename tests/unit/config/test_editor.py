@@ -30,6 +30,15 @@ def test_a_file_is_added_in_the_style_of_the_array(old, new, newline):
     assert toml_edit.append_element(old, ("target", 1, "files"), "/n") == new
 
 
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+@pytest.mark.parametrize("last", ['env = "B"  # why\n', '[notify.to.inner]\nname = "B"\n'])
+def test_an_array_of_tables_gets_another_table_after_its_last(last, newline):
+    before = f'[[notify.to]]\nenv = "A"\n\n[policy.a]\n\n[[notify.to]]\n{last}'
+    added = '\n[[notify.to]]\nfile = "/n"\n'
+    old, new = ((before + text + AFTER).replace("\n", newline) for text in ("", added))
+    assert toml_edit.append_element(old, ("notify", "to"), {"file": "/n"}) == new
+
+
 @pytest.mark.parametrize(
     ("old", "position", "new"),
     [
