@@ -228,7 +228,7 @@ class Hook:
         call: a command with its arguments, a webhook URL, or "notify".
         secret: returns the key that signs a webhook; None for an unsigned webhook.
         clock: measures the timeout.
-        notify: sends a notification, given its title and text.
+        notify: sends a notification, given its title and text, and returns any partial failure.
         directory: a command's working directory, or None for rotator's.
         path: a command's PATH, or None for rotator's.
         push: whether a command receives the key on standard input.
@@ -240,7 +240,7 @@ class Hook:
     call: tuple[str, ...] | str
     secret: Callable[[], Secret] | None = None
     clock: Clock = field(kw_only=True)
-    notify: Callable[[str, str], object] | None = None
+    notify: Callable[[str, str], str] | None = None
     directory: Path | None = None
     path: str | None = None
     push: bool = False
@@ -267,7 +267,8 @@ class Hook:
                 escape(template.format_map({**facts, **location}))
                 for template in _NOTIFICATION_TEMPLATES[self.on]
             )
-            self.notify(f"rotator: {title}", text)
+            if failures := self.notify(f"rotator: {title}", text):
+                return f"did not reach every recipient: {failures.rstrip('.')}."
         elif isinstance(self.call, str):
             self._call_webhook(self.call, facts)
         else:

@@ -12,11 +12,13 @@ import re
 import socket
 import sys
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from enum import Enum
 from functools import cache
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -43,6 +45,14 @@ _FALLBACK_MESSAGE = (
 _PING_TIMEOUT_SECONDS = 10.0
 
 
+class _Reach(Enum):
+    """Which recipients of a destination got a whole text, as the rest of a sentence about it."""
+
+    NONE = "did not accept the notification"
+    SOME = "reached only some of its recipients"
+    ALL = "accepted the notification"
+
+
 @dataclass(frozen=True, slots=True)
 class _Delivery:
     """One attempt to reach one destination.
@@ -51,12 +61,15 @@ class _Delivery:
         is_probe: whether to request the server's root page instead of sending the notification.
         advice: the next step if the server rejects the request.
         causes: collects why the attempt failed, without secrets.
+        accepted_pieces: for each recipient of the current service, how many pieces of the current
+            text it has accepted. apprise splits an overlong text into pieces.
     """
 
     url: Secret
     is_probe: bool
     advice: str
     causes: list[str] = field(default_factory=list)
+    accepted_pieces: Counter[str] = field(default_factory=Counter)
 
 
 _current_delivery: ContextVar[_Delivery | None] = ContextVar("delivery", default=None)
@@ -162,6 +175,10 @@ class _FailureLogHandler(logging.Handler):
         delivery = _current_delivery.get()
         if delivery is None or delivery.is_probe:  # a probe's response says nothing about messages
             return
+        # If a server rejects one address of an email with `cc` or `bcc`, apprise marks no recipient
+        # as delivered. It logs this only if the server has accepted the email for another address.
+        if str(record.msg).startswith("SMTP recipient %s was refused"):
+            delivery.accepted_pieces["the other addresses"] += 1
         # The scheme and parameter names, such as "mailto" and "from", are not secret.
         url_text = unquote(re.sub(r"^\w+:|[?&][^=&]*=", " ", delivery.url.reveal())).lower()
         message = record.getMessage()
@@ -212,7 +229,7 @@ def _load_destination(url: Secret) -> tuple[Any, list[str]]:
     """
     import apprise
 
-    # apprise 1 would lose `_current_delivery` in its thread pool.
+    # Avoid apprise's thread pool, because `_current_delivery` belongs to this thread.
     destination = apprise.Apprise(asset=apprise.AppriseAsset(async_mode=False))
     with _delivery_scope(url) as causes:
         if not destination.add(url.reveal()):
@@ -226,18 +243,59 @@ def _load_destination(url: Secret) -> tuple[Any, list[str]]:
 
 def _notify(
     destination: Any, title: str, text: str, notify_type: NotificationType, headline: str = ""
-) -> bool:
-    """Send a text to each service of a destination, and return whether all accepted it."""
+) -> _Reach:
+    """Send a text to each service of a destination. Call this within `_delivery_scope`."""
     import apprise
 
-    results = []
+    results = set()
     for service in destination:
         # The type and the title are part of these webhooks' payload, which receivers may match on.
         is_webhook = service.protocol in ("json", "form", "xml")
         kind = apprise.NotifyType["INFO" if is_webhook else notify_type.name]
         full_title = f"{title}: {headline}" if headline and not is_webhook else title
-        results.append(apprise.Apprise(service).notify(text, full_title, kind, body_format="text"))
-    return all(results)
+        if notify_type is NotificationType.FAILURE and _has_default_splunk_entity(service):
+            # Otherwise one unresolved incident would absorb every later page.
+            service.entity_id = full_title
+        results.add(_notify_service(service, full_title, text, kind))
+    return results.pop() if len(results) == 1 else _Reach.SOME
+
+
+def _has_default_splunk_entity(service: Any) -> bool:
+    """Return whether a service is Splunk On-Call, and its URL sets no `entity_id`."""
+    is_splunk = "victorops" in (service.secure_protocol or ())
+    return is_splunk and service.entity_id == f"{service.app_id}/{service.routing_key}"
+
+
+def _notify_service(service: Any, title: str, text: str, kind: Any) -> _Reach:
+    """Send a text to one service, and observe which recipients accept all of its pieces.
+
+    apprise's result is the same whether one recipient fails or all do. But it calls the plugin's
+    `send` for each piece, and the plugin calls `mark_delivered` for each recipient of that piece.
+    """
+    import apprise
+
+    delivery = _current_delivery.get()
+    assert delivery is not None
+    accepted_pieces = delivery.accepted_pieces
+    accepted_pieces.clear()
+    total_pieces = 1
+    plugin = type(service)
+
+    def send(*args: Any, **kwargs: Any) -> Any:
+        nonlocal total_pieces
+        total_pieces = kwargs.get("total", total_pieces)
+        return plugin.send(service, *args, **kwargs)
+
+    def mark_delivered(key: object, per_message: bool = False) -> None:  # noqa: FBT001, FBT002
+        plugin.mark_delivered(service, key, per_message)
+        if not per_message:  # which is set for an icon, for example
+            accepted_pieces[repr(key)] += 1
+
+    service.send = send
+    service.mark_delivered = mark_delivered
+    if apprise.Apprise(service).notify(text, title, kind, body_format="text"):
+        return _Reach.ALL
+    return _Reach.SOME if max(accepted_pieces.values(), default=0) >= total_pieces else _Reach.NONE
 
 
 def _describe_invalid_url(subject: str, url: Secret, problems: list[str]) -> str:
@@ -273,8 +331,11 @@ def send_to_url(
     """Send a notification to a destination that is not configured. Return why it failed, or ""."""
     destination, problems = _load_destination(url)
     with _delivery_scope(url) as causes:
-        if destination is not None and _notify(destination, title, text, notify_type):
-            return ""
+        reach = _notify(destination, title, text, notify_type) if destination else _Reach.NONE
+    if reach is _Reach.ALL:
+        return ""
+    if reach is _Reach.SOME:
+        return ": ".join((f"the URL {reach.value}", *causes[:1]))
     return next(iter(problems + causes), "the destination did not accept it; check the URL")
 
 
@@ -360,7 +421,7 @@ class Notifier:
     ) -> str:
         """Send a notification to every destination. This can block for a long time.
 
-        With `is_last_attempt`, a destination that rejects the text is sent a short fallback text.
+        With `is_last_attempt`, a destination that reaches no recipient is sent a short fallback text.
         For the type `INFO`, apprise reports success without contacting Opsgenie or Jira.
         The `headline` follows the title, except for JSON, form and XML webhooks.
 
@@ -368,12 +429,12 @@ class Notifier:
             A description of the destinations that failed, or "" if all accepted the notification.
 
         Raises:
-            TransientError: every destination failed.
+            TransientError: no recipient got the notification. If any did, a retry would repeat it
+                for as long as another recipient is rejected.
         """
         failures = []
-        count = 0
+        is_delivered = False
         for number, url in enumerate(self._read_destinations(), self._first_id):
-            count += 1
             if isinstance(url, RotatorError):
                 cause = "; ".join(str(url).splitlines())
                 failures.append(f"the URL of destination {number} cannot be read: {cause}")
@@ -383,14 +444,14 @@ class Notifier:
                 failures.append(_describe_invalid_url(f"destination {number}", url, problems))
                 continue
             with _delivery_scope(url, advice=f"check its URL in `{self.setting}`") as causes:
-                delivered = any(
-                    _notify(destination, title, body, notify_type, headline)
-                    for body in ((text, _FALLBACK_MESSAGE) if is_last_attempt else (text,))
-                )
-            if not delivered:
-                failure = f"destination {number} did not accept the notification"
+                reach = _notify(destination, title, text, notify_type, headline)
+                if reach is _Reach.NONE and is_last_attempt:
+                    reach = _notify(destination, title, _FALLBACK_MESSAGE, notify_type, headline)
+            is_delivered |= reach is not _Reach.NONE
+            if reach is not _Reach.ALL:
+                failure = f"destination {number} {reach.value}"
                 failures.append(": ".join((failure, *(problems + causes)[:1])))
-        if failures and len(failures) == count:
+        if failures and not is_delivered:
             raise TransientError(
                 "notify", "send", ", ".join(failures), "run `rotator notify test` to try again"
             )

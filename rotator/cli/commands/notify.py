@@ -192,7 +192,7 @@ def test(session: CliSession) -> int:
     """
     result = send_test_notification(session.load_config(), terminal_caller())
     if result.failures:
-        print_failure(f"{result.failures}; the other destinations received the notification")
+        print_failure(f"{result.failures}; the other recipients received the notification")
         return exit_codes.FAILURE
     echo(f"sent to {pluralize(result.destinations, 'destination')}")
     return exit_codes.DONE

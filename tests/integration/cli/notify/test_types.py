@@ -63,6 +63,21 @@ def test_only_plain_webhooks_get_no_headline(sent, scheme):
     assert ("HEADLINE" in str(sent[0].body)) is (scheme == "apprise")
 
 
+@pytest.mark.parametrize(
+    ("url", "kind", "entity_id"),
+    [
+        ("splunk://team@key", NotificationType.FAILURE, "title: headline"),
+        ("victorops://team@key", NotificationType.FAILURE, "title: headline"),
+        ("splunk://team@key", NotificationType.WARNING, "Apprise/team"),
+        ("splunk://team@key/mine", NotificationType.FAILURE, "mine"),
+        ("splunk://team@key?entity_id=mine", NotificationType.FAILURE, "mine"),
+    ],
+)
+def test_splunk_identifies_a_failure_by_its_title_by_default(sent, url, kind, entity_id):
+    Notifier(lambda: [Secret(url)]).send("title", "text", notify_type=kind, headline="headline")
+    assert [json.loads(request.body)["entity_id"] for request in sent] == [entity_id]
+
+
 def test_tests_and_the_probe_contact_a_pager(stand, sent):
     stand.write(more=NOTIFY)
     assert stand.call("notify", "test", NOTIFY_URL=OPSGENIE).exit_code == 0

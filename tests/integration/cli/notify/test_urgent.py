@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from apprise.plugins.apprise_api import NotifyAppriseAPI
 
 from rotator.config import load
 from tests.support.docs.guides import blocks
@@ -40,10 +41,11 @@ def test_the_documented_command_adds_a_pager_and_remove_undoes_it(embedded, call
 
     call(add, pager.url)
     listed = call("notify list")
-    assert all(row in listed for row in ("1 Apprise API file", "3 JSON (urgent) file"))
+    service = NotifyAppriseAPI.service_name  # depends on apprise's version
+    assert all(row in listed for row in (f"1 {service} file", "3 JSON (urgent) file"))
     files = [source.file for source in embedded.config().notify.urgent]
     assert "cannot remove the last destination" in call("notify remove 1 --yes", code=2)
-    assert "Apprise API (urgent)" in call("notify remove 2 --yes")
+    assert f"{service} (urgent)" in call("notify remove 2 --yes")
     assert "no other destination" not in call("notify remove 2 --yes")
     assert embedded.path.read_text() == before
     assert not any(file.exists() for file in files)
@@ -66,7 +68,7 @@ def test_urgent_requires_to_but_blocks_no_emergency(embedded, call, pager):
 @pytest.mark.usefixtures("both_lists")
 def test_each_list_is_tested_even_if_the_other_fails(call, receiver, pager):
     receiver.status = 404
-    assert "the other destinations received" in call("notify test", code=1)
+    assert "the other recipients received" in call("notify test", code=1)
     assert pager.take()
     pager.status = 404
     output = call("notify test", code=1)
@@ -101,3 +103,13 @@ def test_the_generated_policy_can_read_an_urgent_url(stand, receiver, pager):
 def test_a_pager_can_be_added_beside_a_url_in_vault(stand, pager):
     stand.write(more='[notify]\nto = [{ vault = "secret/ops/chat#url" }]\n')
     assert stand.call("notify", "add", "--urgent", "--yes", stdin=pager.url).exit_code == 0
+
+
+def test_lists_that_are_arrays_of_tables_can_be_edited(embedded, call, receiver, pager):
+    embedded.write(more='[[notify.to]]\nenv = "CHAT"\n\n[[notify.urgent]]\nenv = "PAGER"\n')
+    before = embedded.config().notify
+    call("notify add --yes", receiver.url)
+    call("notify add --urgent --yes", pager.url)
+    call("notify remove 4 --yes")
+    call("notify remove 2 --yes")
+    assert embedded.config().notify == before
