@@ -124,7 +124,9 @@ test-full: tools  ## run everything but the deployment and client tests, with ev
 
 # Its own virtual environment, created again for each run, so that .venv keeps the locked versions.
 DRIFT := build/drift
-DRIFT_TESTS := tests/contract tests/sandbox tests/integration/adapters tests/integration/web
+DRIFT_TESTS := tests/contract tests/sandbox tests/integration/adapters tests/integration/web \
+	tests/integration/cli/notify tests/integration/cli/usage/test_terminal.py \
+	tests/integration/daemon/test_loop.py tests/unit/test_env_file.py
 
 drift: BIN := $(DRIFT)/bin
 drift:  ## run the contract, sandbox and adapter tests with the newest SDK and dependencies
