@@ -21,7 +21,7 @@ from tests.support.stand import FIELD
 
 NAME = "billing-api"
 
-LOSSES = ["store", pytest.param("database", marks=pytest.mark.full)]
+LOSSES = ["store", "database"]
 
 
 def digest(key):
@@ -109,7 +109,7 @@ def served(scenario):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.full), 6])
+@pytest.mark.parametrize("count", [1, 6])
 def test_one_command_restores_a_store_that_was_lost_after_further_rotations(scenario, count):
     stand, names = scenario.stand, [f"app-{number}" for number in range(count)]
     stand.write(names)
@@ -133,7 +133,7 @@ def test_one_command_restores_a_store_that_was_lost_after_further_rotations(scen
     assert scenario.existing() == set(map(stand.served, names))
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_more_than_max_dead_deleted_keys_are_replaced_even_on_hold(scenario):
     stand, names = scenario.stand, [f"app-{number}" for number in range(6)]
     stand.write(names)
@@ -179,7 +179,7 @@ def test_each_backup_that_was_taken_during_rotations_can_be_restored(served, mon
         served.assert_no_orphans()
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_restoring_a_current_backup_changes_no_key(served):
     served.run(f"rotate {NAME}")
     served.back_up()
@@ -191,7 +191,7 @@ def test_restoring_a_current_backup_changes_no_key(served):
 
 @pytest.mark.parametrize(
     "damage",
-    ["", pytest.param('MODEL="unclosed\n', marks=pytest.mark.full)],
+    ["", pytest.param('MODEL="unclosed\n', marks=pytest.mark.slow)],
     ids=["intact", "damaged"],
 )
 def test_a_surviving_file_keeps_its_newer_key_and_its_readers(served, damage):
@@ -228,7 +228,7 @@ def test_nothing_enables_a_key_that_leaked_after_the_backup(served, lose):
     assert not leaked & served.working(NAME)
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_key_that_was_disabled_manually_is_not_replaced_until_the_operator_says_so(served):
     served.run(f"rotate {NAME}")
     for key_hash in served.existing():
@@ -241,7 +241,7 @@ def test_a_key_that_was_disabled_manually_is_not_replaced_until_the_operator_say
     assert served.working(NAME) == {served.stand.served()}
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_new_key_gets_only_what_the_lost_key_had_left_of_a_lifetime_limit(scenario):
     stand = scenario.stand
     scenario.configure('key = { limit = 10.0, limit_reset = "never" }')
@@ -257,7 +257,7 @@ def test_a_new_key_gets_only_what_the_lost_key_had_left_of_a_lifetime_limit(scen
     assert stand.issued()[stand.served()]["limit"] == 1
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_text_around_a_key_survives_its_replacement(served):
     stand = served.stand
     stand.put(f"'Bearer {stand.value()}'")
@@ -269,7 +269,7 @@ def test_text_around_a_key_survives_its_replacement(served):
     assert (scheme, stand.works(key), digest(key) in known) == ("Bearer", True, False)
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_any_run_finishes_an_interrupted_restore_safely(scenario, monkeypatch):
     stand = scenario.stand
     stand.write(more=GROUP)
@@ -339,7 +339,7 @@ def test_no_customer_gets_revoked_access_back(scenario, lose):
     scenario.assert_no_orphans()
 
 
-@pytest.mark.parametrize("days", [(), pytest.param((8, 0), marks=pytest.mark.full)])
+@pytest.mark.parametrize("days", [(), pytest.param((8, 0), marks=pytest.mark.slow)])
 def test_an_ended_customer_gets_no_key_if_the_group_is_configured_after_the_restore(scenario, days):
     stand = scenario.stand
     stand.write(more=GROUP)
@@ -358,7 +358,7 @@ def test_an_ended_customer_gets_no_key_if_the_group_is_configured_after_the_rest
     assert stand.works(stand.value("customers/ended"))
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_scheduled_reactivation_waits_for_the_operator_too(scenario):
     scenario.stand.write([], more=GROUP)
     scenario.run("customer add acme")
@@ -375,7 +375,7 @@ def test_a_scheduled_reactivation_waits_for_the_operator_too(scenario):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("later", ["rotation", pytest.param("rollback", marks=pytest.mark.full)])
+@pytest.mark.parametrize("later", ["rotation", "rollback"])
 def test_an_application_keeps_the_key_in_its_own_file(served, later):
     stand = served.stand
     served.add_application_file()
@@ -392,7 +392,7 @@ def test_an_application_keeps_the_key_in_its_own_file(served, later):
     assert served.application_key() == stand.value() != in_use
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_an_application_that_uses_its_newer_key_outranks_a_stale_store(served):
     stand, restarts = served.stand, served.stand.folder / "restarts"
     served.add_application_file()
@@ -407,7 +407,7 @@ def test_an_application_that_uses_its_newer_key_outranks_a_stale_store(served):
     assert not restarts.exists()
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_file_that_is_unreadable_during_the_restore_never_gets_an_older_key(served):
     stand, other = served.stand, served.stand.folder / "other.env"
     older = stand.value()
@@ -422,7 +422,7 @@ def test_a_file_that_is_unreadable_during_the_restore_never_gets_an_older_key(se
     assert other.read_text() == served.application_key() != older
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_deleted_key_in_an_application_s_file_is_replaced(served):
     served.add_application_file()
     served.run(f"rotate {NAME}")
@@ -432,7 +432,7 @@ def test_a_deleted_key_in_an_application_s_file_is_replaced(served):
     assert served.stand.works(served.application_key())
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_target_that_is_newer_than_the_backup_keeps_the_key_that_it_imported(served):
     stand, imported = served.stand, served.stand.make_key()
     served.application.write_text(json.dumps({"key": imported}))
@@ -446,8 +446,8 @@ def test_a_target_that_is_newer_than_the_backup_keeps_the_key_that_it_imported(s
     ("lose", "has_file", "gets_new_key"),
     [
         ("store", False, True),
-        pytest.param("store", True, False, marks=pytest.mark.full),
-        pytest.param("database", False, False, marks=pytest.mark.full),
+        pytest.param("store", True, False, marks=pytest.mark.slow),
+        pytest.param("database", False, False, marks=pytest.mark.slow),
     ],
 )
 def test_a_push_hook_never_gets_an_older_key(served, lose, has_file, gets_new_key):
@@ -466,7 +466,7 @@ def test_a_push_hook_never_gets_an_older_key(served, lose, has_file, gets_new_ke
     assert stand.works(newer)
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_push_hook_gets_the_served_key_again_in_case_of_a_later_rollback(served):
     served.add_push_hook()
     served.run(f"rotate {NAME}")
