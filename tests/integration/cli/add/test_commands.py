@@ -27,7 +27,7 @@ def test_an_accepted_test_runs_the_command_once_in_a_hooks_environment(user, add
     user.env.write_text(f"A={user.key}\nB={user.create_key()}\n")
     output = add(RECORD, "y\n", SHELL_ONLY="set")
     assert "its restart command succeeded" in output
-    assert "deliver billing #" not in output
+    assert "deliver billing" not in output
     assert QUESTION not in add(RECORD, "y\n")
     user.wait(hours=1)
     assert user.env.with_name("restarts").read_text() == "billing published unset\n"
