@@ -1,0 +1,10 @@
+"""Tables of test cases whose rows are named by a sentence."""
+
+from __future__ import annotations
+
+import pytest
+
+
+def cases(names, table):
+    """Parametrize a test with a mapping from each case's name to its arguments."""
+    return pytest.mark.parametrize(names, list(table.values()), ids=list(table))
