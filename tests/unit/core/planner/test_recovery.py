@@ -247,6 +247,35 @@ def test_a_rotation_claim_is_released_if_another_own_key_is_served() -> None:
     assert isinstance(the_edit(result, ReleaseClaim), ReleaseClaim)
 
 
+def test_another_key_in_the_field_is_not_taken_for_the_key_that_the_claim_names():
+    stored_ledger = ledger(claim=claim(key=B, value_sha256=h("the value of B")))
+    lookups = key_lookups(NEW, issued(C, name="by hand"))
+    the_edit(
+        plan(snapshot(stored_ledger, secret=observed_secret(4, C), lookups=lookups)), ReleaseClaim
+    )
+
+
+def test_a_published_key_that_was_deleted_since_does_not_complete_the_rotation():
+    digest = h("the value of B")
+    stored_ledger = ledger(claim=claim(key=B, value_sha256=digest))
+    observed = snapshot(
+        stored_ledger, secret=observed_secret(4, digest), lookups=key_lookups(gone=(B,))
+    )
+    the_edit(plan(observed), ReleaseClaim)
+
+
+def test_a_key_that_may_have_been_served_keeps_its_grace_period_during_an_ordinary_request():
+    observed = snapshot(ROTATING, secret=observed_secret(5, A), request=OperatorRequest())
+    assert after(observed, plan(observed)).abandoned == (f"?{NONCE}",)
+
+
+def test_after_a_path_change_nothing_is_fenced_and_the_claim_s_key_keeps_its_grace_period():
+    observed = snapshot(ROTATING, secret=observed_secret(3, A), target=target(secret=OTHER_PATH))
+    result = plan(observed)
+    assert not the_action(result, RecoverClaim).fence
+    assert after(observed, result).abandoned == (f"?{NONCE}",)
+
+
 # The claim's key was created and is served.
 
 

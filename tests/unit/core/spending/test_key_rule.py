@@ -2,11 +2,33 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from datetime import timedelta
 from itertools import product
 from pathlib import Path
 
-from rotator.core.spending.key_rule import KeyState
-from tests.unit.core.spending.key_rule_steps import CONDITIONS, STATES, plan, render_steps
+from rotator.core.spending.key_rule import (
+    NO_RECORD,
+    KeyRule,
+    KeyState,
+    explain_disabled,
+    may_have_stopped_at_limit,
+    plan_step,
+    preview_steps,
+)
+from tests.support.samples.builders import DAY, HOUR, NOW, A, marked
+from tests.support.tables import cases
+from tests.unit.core.spending.key_rule_steps import (
+    CONDITIONS,
+    DEFAULT_LIMIT,
+    OFF_AT_LIMIT,
+    RULE,
+    STATES,
+    capped,
+    key,
+    plan,
+    render_steps,
+)
 
 
 def list_steps():
@@ -38,3 +60,153 @@ def test_a_crash_during_a_change_leaves_a_record_that_can_undo_it() -> None:
             assert step.intention.state is KeyState.DISABLED
         if step.limit is not None:
             assert set(step.result.limits) <= set(step.intention.limits)
+
+
+OFF_BY_RULE = capped(KeyState.DISABLED)
+HIGHER_RULE = replace(RULE, limit=70.0)
+
+
+@cases(
+    ("rule", "issued", "is_capped"),
+    {
+        "a key with that limit": (RULE, key(), True),
+        "not a key with its own limit": (RULE, key(20), False),
+        "not a key that is excepted by name": (
+            replace(RULE, exception_names=frozenset({"unmanaged"})),
+            key(),
+            False,
+        ),
+        "not a key that rotator created": (RULE, key(name=marked()), False),
+    },
+)
+def test_the_default_limit_governs(rule, issued, is_capped):
+    assert rule.has_capped(issued) is is_capped
+
+
+def test_a_key_that_has_got_a_marker_is_left_alone_whatever_the_rule_did_to_it_before():
+    assert plan_step(RULE, replace(OFF_AT_LIMIT, name=marked()), OFF_BY_RULE, NOW) is None
+
+
+@cases(
+    ("rule", "issued", "record", "hold", "limit"),
+    {
+        "a rule that was written after the last change": (
+            replace(HIGHER_RULE, written_at=NOW),
+            key(),
+            capped(),
+            HOUR,
+            70,
+        ),
+        "a limit that an operator has just removed": (RULE, key(None), capped(), HOUR, 50),
+        "a limit that was removed from a key that the rule will enable": (
+            RULE,
+            key(None, disabled=True),
+            OFF_BY_RULE,
+            HOUR,
+            50,
+        ),
+        "no hold, and a last change that a fast clock has dated": (
+            HIGHER_RULE,
+            key(),
+            replace(capped(), changed_at=NOW + HOUR),
+            timedelta(),
+            70,
+        ),
+    },
+)
+def test_the_default_limit_is_set_immediately(rule, issued, record, hold, limit):
+    assert plan_step(rule, issued, record, NOW, hold).limit.amount == limit
+
+
+def test_a_key_is_disabled_if_openrouter_reports_its_limit_as_spent_before_the_counters_do():
+    assert plan_step(RULE, key(spent=49, limit_remaining=0), capped(), NOW).disabled is True
+
+
+@cases(
+    ("rule", "issued", "now"),
+    {
+        "its limit has reset, and it has not expired yet": (
+            RULE,
+            replace(OFF_AT_LIMIT, expires_at=NOW + 9 * DAY),
+            NOW + DAY,
+        ),
+        "it has become an exception": (replace(RULE, exceptions=frozenset({A})), OFF_AT_LIMIT, NOW),
+        "its limit was removed, and the rule has no default": (
+            KeyRule(disables=True),
+            key(None, disabled=True),
+            NOW,
+        ),
+    },
+)
+def test_a_key_that_was_disabled_at_its_own_limit_is_enabled_if(rule, issued, now):
+    assert plan_step(rule, issued, replace(OFF_BY_RULE, limits=()), now).disabled is False
+
+
+def test_a_key_that_was_disabled_at_a_lifetime_limit_stays_disabled():
+    issued = replace(OFF_AT_LIMIT, limit_reset=None)
+    assert plan_step(RULE, issued, replace(OFF_BY_RULE, limits=()), NOW + 400 * DAY) is None
+
+
+@cases(
+    ("rule", "created_at", "ago", "state"),
+    {
+        "a key from before the restore": (RULE, NOW - 9 * DAY, HOUR, KeyState.IN_DOUBT),
+        "a key of unknown age": (RULE, None, HOUR, KeyState.IN_DOUBT),
+        "not a key that was created since": (RULE, NOW, HOUR, None),
+        "not two days after the restore": (RULE, NOW - 9 * DAY, 2 * DAY, None),
+        "not without a rule": (None, NOW - 9 * DAY, HOUR, None),
+    },
+)
+def test_a_restore_leaves_in_doubt_who_disabled_a_key_at_its_limit(rule, created_at, ago, state):
+    issued = replace(OFF_AT_LIMIT, created_at=created_at)
+    step = plan_step(rule, issued, NO_RECORD, NOW, restored_at=NOW - ago)
+    assert (step and step.result.state) is state
+
+
+@cases(
+    ("issued", "changes"),
+    {
+        "nothing is due": (key(), []),
+        "only the record changes": (key(30), []),
+        "a limit": (key(None), [(DEFAULT_LIMIT, None)]),
+        "a limit that is already spent": (
+            key(None, spent=60),
+            [(DEFAULT_LIMIT, None), (None, True)],
+        ),
+    },
+)
+def test_a_preview_lists_each_change_of_the_key(issued, changes):
+    steps = preview_steps(RULE, issued, capped(), NOW)
+    assert [(step.limit, step.disabled) for step in steps] == changes
+
+
+@cases(
+    ("issued", "is_possible"),
+    {
+        "it is at its limit": (OFF_AT_LIMIT, True),
+        "it has spent nothing since the reset": (
+            key(credits=replace(OFF_AT_LIMIT.credits, daily=0)),
+            True,
+        ),
+        "not below its limit": (key(), False),
+        "not with a limit of $0": (key(0), False),
+    },
+)
+def test_the_rule_may_have_disabled_a_key_if(issued, is_possible):
+    assert may_have_stopped_at_limit(issued) is is_possible
+
+
+@cases(
+    ("issued", "now", "explanation"),
+    {
+        "at its limit": (OFF_AT_LIMIT, NOW, "has reached its limit"),
+        "after the reset": (OFF_AT_LIMIT, NOW + DAY, "due to be enabled"),
+        "with a raised limit": (replace(OFF_AT_LIMIT, limit=100.0), NOW, "due to be enabled"),
+    },
+)
+def test_the_explanation_says_whether_a_key_stays_disabled(issued, now, explanation):
+    assert explanation in explain_disabled(issued, OFF_BY_RULE, now)
+
+
+def test_an_enabled_key_is_never_described_as_disabled_whatever_its_record_says():
+    assert {explain_disabled(key(spent=60), capped(state), NOW) for state in KeyState} == {""}
