@@ -112,6 +112,12 @@ def test_a_rotation_ends_with_the_new_key_read_back() -> None:
     assert harness.account.accepts(old or ""), "its grace is not over"
 
 
+def test_a_rotation_names_the_old_key_even_if_the_same_command_has_adopted_it():
+    harness = harness_with_pasted_key()
+    pasted = harness.served_hash()
+    assert rotate(harness).old == pasted
+
+
 @pytest.mark.parametrize(
     ("named", "verdict"),
     [(False, ResultCode.HELD), (True, ResultCode.ROTATED)],
