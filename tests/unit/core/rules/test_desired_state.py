@@ -32,6 +32,7 @@ from tests.support.samples.builders import (
     served,
     snapshot,
     target,
+    without_ledger,
 )
 from tests.unit.core.rules.desired_states import render_desired_states
 
@@ -111,3 +112,18 @@ def test_an_old_key_is_disabled_after_the_last_grace_period_of_all_ledgers_that_
     assert plan_target(with_peer_entry(old, retiring(B, since=NOW - HOUR))).wake_at == (
         NOW - HOUR + old.ledger.policy.grace + timedelta(seconds=1)
     )
+
+
+def test_a_leaked_key_that_a_former_secret_still_serves_is_left_to_the_operator() -> None:
+    entry = retiring(B, Reason.LEFT_BEHIND, compromised=True)
+    desired = compute_desired_state(snapshot(ledger(retiring=(entry,))), entry)
+    assert (desired.state, desired.why) == (KeyState.UNCHANGED, Reason.LEFT_BEHIND)
+
+
+def test_an_emergency_covers_no_key_of_a_target_without_a_ledger() -> None:
+    assert not is_compromised(without_ledger(request=OperatorRequest(compromised=True)), A)
+
+
+def test_an_emergency_for_a_single_key_covers_none_until_that_key_is_known() -> None:
+    request = OperatorRequest(compromised=True, single_key=True)
+    assert not is_compromised(snapshot(request=request), A)
