@@ -11,13 +11,13 @@ from datetime import datetime
 
 from rotator.core.formatting import capitalize_first, short_hash
 from rotator.core.model.account_problems import AccountReport
+from rotator.core.model.actions import Finding
 from rotator.core.model.alerts import (
     QUESTION_SUBJECT,
     Alert,
     AlertSet,
     AlertSeverity,
     build_failure_alert,
-    build_finding_alert,
     build_recovery,
     build_target_alert,
     classify_outage,
@@ -34,6 +34,7 @@ from rotator.core.planner.mass_replacement import (
     is_blocked_by_max_dead,
     with_shared_advice,
 )
+from rotator.core.planner.outages import OutageKind, leaves_no_usable_key
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason
 from rotator.core.rules.unused_key import build_unused_key_alerts
@@ -187,7 +188,7 @@ def collect_target_alerts(
         alerts = list(_list_status_alerts(status, report.finished_at, management_key_error))
         unchecked = _list_unchecked(snapshot)
         if snapshot is not None:
-            spending = _list_spending_alerts(snapshot)
+            spending = _list_spending_alerts(snapshot, status)
             if snapshot.access is AccessState.ENDED:
                 # If these counted as resolved, a 0.11.0 replica would send them at every poll.
                 unchecked += tuple(alert.name for alert in spending)
@@ -198,14 +199,14 @@ def collect_target_alerts(
         is_complete = plan is not None and plan.has_complete_findings
         observed_at = report.finished_at if is_complete else MIN_TIMESTAMP
         yield name, AlertSet(observed_at, tuple(alerts), unchecked=unchecked)
-        yield from collect_target_outages(snapshot, observed_at).items()
+        yield from collect_target_outages(snapshot, status.outages, observed_at).items()
 
 
 def _list_status_alerts(
     status: TargetStatus, now: datetime, management_key_error: str | None
 ) -> Iterator[Alert]:
     for finding in status.attention_findings:
-        yield build_finding_alert(status.target, finding)
+        yield _build_finding_alert(status, finding)
     if (failure := status.failure) is None:
         return
     if management_key_error is not None and failure.reason is Reason.UNAUTHORISED:
@@ -214,11 +215,24 @@ def _list_status_alerts(
         yield alert
 
 
-def _list_spending_alerts(snapshot: Snapshot) -> Iterator[Alert]:
+def _build_finding_alert(status: TargetStatus, finding: Finding) -> Alert:
+    """Return the alert about a finding that requires an operator to act."""
+    kind = OutageKind.NO_USABLE_KEY
+    is_rejected = leaves_no_usable_key(finding)
+    return build_target_alert(
+        status.target,
+        name_finding_alert(finding.reason, finding.key),
+        finding.sentence,
+        AlertSeverity.OUTAGE if is_rejected and status.has_outage(kind) else AlertSeverity.FAULT,
+        f"{kind.value if is_rejected else 'needs attention'} ({finding.reason})",
+    )
+
+
+def _list_spending_alerts(snapshot: Snapshot, status: TargetStatus) -> Iterator[Alert]:
     for name, text in build_byok_alerts(snapshot).items():
         phrase = "spending with BYOK exceeds the limit"
         yield build_target_alert(snapshot.target, name, text, AlertSeverity.OVERSPENDING, phrase)
-    if alert := build_limit_alert(snapshot):
+    if alert := build_limit_alert(snapshot, is_outage=status.has_outage(OutageKind.LIMIT_SPENT)):
         yield alert
 
 

@@ -1,8 +1,10 @@
-"""Collects a target's outages that no finding shows, because its served key is valid."""
+"""Builds the alerts of the outages that neither a finding's alert nor a limit's alert reports."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime
+from typing import assert_never
 
 from rotator.core.formatting import short_hash
 from rotator.core.model.alerts import (
@@ -13,17 +15,24 @@ from rotator.core.model.alerts import (
     name_outage_subject,
 )
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.rules.delivery_retries import find_last_revocation, has_failed_delivery
-from rotator.core.spending.limit_alerts import build_early_stop_alert, find_unresolved_stop
+from rotator.core.planner.outages import OutageKind, TargetOutage
+from rotator.core.rules.delivery_retries import (
+    describe_failure_after_revocation,
+)
+from rotator.core.spending.limit_alerts import find_unresolved_stop
 
 
-def collect_target_outages(snapshot: Snapshot | None, observed_at: datetime) -> dict[str, AlertSet]:
+def collect_target_outages(
+    snapshot: Snapshot | None, outages: Iterable[TargetOutage], observed_at: datetime
+) -> dict[str, AlertSet]:
     """Return the alerts by subject, or no subject if the target's ledger was not read."""
     if snapshot is None or snapshot.observed_ledger.ledger is None:
         return {}
     if snapshot.target.is_customer and not snapshot.has_delivery_steps:
         return {}  # saves work at each poll, because there can be thousands
-    alerts = filter(None, (build_early_stop_alert(snapshot), _build_delivery_alert(snapshot)))
+    alerts = [alert for outage in outages if (alert := _build_outage_alert(snapshot, outage))]
+    if snapshot.target.is_customer and (text := describe_failure_after_revocation(snapshot)):
+        alerts.append(_build_customer_delivery_alert(snapshot, text))
     # Only a successful delivery resolves its alert, because not every reconcile sees the old key.
     unresolved = filter(None, (find_unresolved_stop(snapshot), _name_pending_delivery(snapshot)))
     alert_set = AlertSet(observed_at, tuple(alerts), unchecked=tuple(unresolved))
@@ -37,22 +46,34 @@ def _name_pending_delivery(snapshot: Snapshot) -> str:
     return f"delivery {short_hash(served.hash)}"
 
 
-def _build_delivery_alert(snapshot: Snapshot) -> Alert | None:
-    """Return the alert about a failed delivery that leaves an application with a revoked key."""
-    if not has_failed_delivery(snapshot) or find_last_revocation(snapshot) is None:
-        return None
-    target = snapshot.target
-    failure = snapshot.ledger.failure
-    assert failure is not None  # the delivery has failed
-    text = (
-        f"{target.name}: the old key is revoked, and the delivery of the new key failed, so the "
-        "application's requests may be rejected. Fix the cause, and run "
-        f"`rotator deliver {target.name}`. The cause: {failure.detail}"
-    )
+def _build_outage_alert(snapshot: Snapshot, outage: TargetOutage) -> Alert | None:
+    target_name = snapshot.target.name
+    subject = name_outage_subject(target_name)
+    match outage.kind:
+        case OutageKind.NO_USABLE_KEY | OutageKind.LIMIT_SPENT:
+            return None
+        case OutageKind.LIMIT_ALMOST_SPENT:
+            name = find_unresolved_stop(snapshot) or ""
+        case OutageKind.DELIVERY_FAILED:
+            name = _name_pending_delivery(snapshot)
+        case _:
+            assert_never(outage.kind)
     return Alert(
-        name_outage_subject(target.name),
+        subject,
+        name,
+        f"{target_name}: {outage.text}",
+        AlertSeverity.OUTAGE,
+        format_headline(target_name, outage.kind.value),
+    )
+
+
+def _build_customer_delivery_alert(snapshot: Snapshot, text: str) -> Alert:
+    """Return the warning about what would be an outage for an application."""
+    target_name = snapshot.target.name
+    return Alert(
+        name_outage_subject(target_name),
         _name_pending_delivery(snapshot),
-        text,
-        AlertSeverity.FAULT if target.is_customer else AlertSeverity.OUTAGE,
-        format_headline(target.name, "the delivery failed after a revocation"),
+        f"{target_name}: {text}",
+        AlertSeverity.FAULT,
+        format_headline(target_name, OutageKind.DELIVERY_FAILED.value),
     )

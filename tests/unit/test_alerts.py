@@ -13,7 +13,6 @@ from rotator.core.model.alerts import (
     Alert,
     AlertSet,
     AlertSeverity,
-    build_finding_alert,
     find_most_severe,
     find_new_alerts,
     mark_alerts_sent,
@@ -192,7 +191,7 @@ def test_each_finding_has_its_type_and_headline():
             ("failure", "no usable key") if is_rejected else ("warning", "needs attention")
         )
         for owner, start in ((APPLICATION, f"{kind} billing"), (CUSTOMER, "warning users")):
-            alert = build_finding_alert(owner, Finding(reason, "text"))
+            (alert,) = collect(snapshot(target=owner), Finding(reason, "text"))[owner.name].alerts
             assert describe(alert) == f"{start}: {phrase} ({reason})"
 
 

@@ -15,8 +15,7 @@ from typing import Any
 
 from rotator.core.formatting import short_hash
 from rotator.core.ledger.model import FailureRecord
-from rotator.core.model.actions import Finding
-from rotator.core.reasons import Reason, TargetState
+from rotator.core.reasons import Reason
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.target import Target, parse_customer_ref
 from rotator.errors import STORE, VAULT, OutcomeUnknownError, ServiceError, TransientError
@@ -185,19 +184,6 @@ def classify_outage(error: ServiceError | None) -> str:
 
 def name_finding_alert(reason: Reason, key_hash: str | None) -> str:
     return f"{reason} {short_hash(key_hash or '')}".strip()
-
-
-def build_finding_alert(target: Target, finding: Finding) -> Alert:
-    """Return the alert about a finding that requires an operator to act."""
-    is_rejected = finding.state is TargetState.REFUSED or finding.reason is Reason.TOO_MANY_DEAD
-    is_outage = is_rejected and not target.is_customer
-    return build_target_alert(
-        target,
-        name_finding_alert(finding.reason, finding.key),
-        finding.sentence,
-        AlertSeverity.OUTAGE if is_outage else AlertSeverity.FAULT,
-        f"{'no usable key' if is_rejected else 'needs attention'} ({finding.reason})",
-    )
 
 
 def build_failure_alert(

@@ -126,6 +126,19 @@ def find_last_revocation(snapshot: Snapshot) -> datetime | None:
     return max((_find_revocation_time(snapshot, key) for key in revoked), default=None)
 
 
+def describe_failure_after_revocation(snapshot: Snapshot) -> str:
+    """Describe a failed delivery that leaves an application with a revoked key, or return ""."""
+    if not has_failed_delivery(snapshot) or find_last_revocation(snapshot) is None:
+        return ""
+    failure = snapshot.ledger.failure
+    assert failure is not None  # the delivery has failed
+    return (
+        "the old key is revoked, and the delivery of the new key failed, so the "
+        "application's requests may be rejected. Fix the cause, and run "
+        f"`rotator deliver {snapshot.target.name}`. The cause: {failure.detail}"
+    )
+
+
 def list_keys_to_replace(snapshot: Snapshot, served: ServedKey) -> list[RetiringKey]:
     """Return the last delivered key, and those of the unfinished deliveries since."""
     ledger = snapshot.ledger

@@ -17,8 +17,8 @@ from rotator.core.model.actions import Plan
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import is_left_disabled
+from rotator.core.planner.outages import OutageKind, list_outages
 from rotator.core.planner.plan import plan_target
-from rotator.core.spending.limit_alerts import has_stopped_early
 from rotator.core.spending.thresholds import (
     BudgetUsage,
     check_limit_exhausted,
@@ -137,7 +137,8 @@ def _needs_reconcile(
     is_unchanged &= check_limit_exhausted(updated) == check_limit_exhausted(snapshot)
     if is_served_key_listed and is_unchanged and context.identity == snapshot.identity:
         return False
-    if has_stopped_early(updated) != has_stopped_early(snapshot):
+    early_stop = OutageKind.LIMIT_ALMOST_SPENT
+    if (early_stop in _list_outage_kinds(updated)) != (early_stop in _list_outage_kinds(snapshot)):
         return True  # No plan shows this, but the alert is built from the last reconcile.
     deleted_key_lookups = {
         key_hash: lookup
@@ -150,6 +151,11 @@ def _needs_reconcile(
     plan, last_plan = plan_target(updated), _get_last_plan(context, snapshot)
     has_new_findings = (plan.reason, plan.findings) != (last_plan.reason, last_plan.findings)
     return has_new_findings or bool(plan.action or plan.needs)
+
+
+def _list_outage_kinds(snapshot: Snapshot) -> list[OutageKind]:
+    """Return the kinds of the outages that no finding shows. The plans' findings are compared too."""
+    return [outage.kind for outage in list_outages(snapshot, findings=())]
 
 
 def _get_last_plan(context: Context, snapshot: Snapshot) -> Plan:
