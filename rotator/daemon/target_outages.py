@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from datetime import datetime
+from collections.abc import Iterable, Iterator
+from datetime import datetime, timedelta
 from typing import assert_never
 
 from rotator.core.formatting import short_hash
@@ -12,14 +12,19 @@ from rotator.core.model.alerts import (
     AlertSet,
     AlertSeverity,
     format_headline,
+    name_finding_alert,
     name_outage_subject,
 )
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.outages import OutageKind, TargetOutage
+from rotator.core.reasons import Reason
 from rotator.core.rules.delivery_retries import (
     describe_failure_after_revocation,
 )
 from rotator.core.spending.limit_alerts import find_unresolved_stop
+
+_SPENDING_LAG = timedelta(minutes=5)
+"""An operator may restart the application, and delete the old key before the switch shows."""
 
 
 def collect_target_outages(
@@ -33,10 +38,37 @@ def collect_target_outages(
     alerts = [alert for outage in outages if (alert := _build_outage_alert(snapshot, outage))]
     if snapshot.target.is_customer and (text := describe_failure_after_revocation(snapshot)):
         alerts.append(_build_customer_delivery_alert(snapshot, text))
-    # Only a successful delivery resolves its alert, because not every reconcile sees the old key.
-    unresolved = filter(None, (find_unresolved_stop(snapshot), _name_pending_delivery(snapshot)))
-    alert_set = AlertSet(observed_at, tuple(alerts), unchecked=tuple(unresolved))
-    return {name_outage_subject(snapshot.target.name): alert_set}
+    return {
+        subject: AlertSet(
+            observed_at,
+            tuple(alert for alert in alerts if alert.subject == subject),
+            unchecked=unresolved,
+        )
+        for subject, unresolved in _list_unresolved(snapshot)
+    }
+
+
+def _list_unresolved(snapshot: Snapshot) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Yield each subject, with the alerts that stay on record even if this snapshot lacks them.
+
+    Not every reconcile sees the keys, and an alert that it resolved would page again. So only a
+    successful delivery resolves its alert, and only a key that works again resolves an old key's.
+    """
+    target = snapshot.target
+    names = (find_unresolved_stop(snapshot), _name_pending_delivery(snapshot))
+    yield name_outage_subject(target.name), tuple(filter(None, names))
+    if not target.is_customer:
+        about_old_keys = (
+            name_finding_alert(Reason.NOT_SWITCHED, key.hash)
+            for key in (*snapshot.ledger.retiring, *snapshot.ledger.deleted)
+            if not snapshot.is_key_valid(key.hash)
+        )
+        yield _name_cut_off_subject(target.name), tuple(about_old_keys)
+
+
+def _name_cut_off_subject(target_name: str) -> str:
+    """Return the subject for outages that 0.15.0 does not know, and would resolve under its own."""
+    return f"*cut off {target_name}"
 
 
 def _name_pending_delivery(snapshot: Snapshot) -> str:
@@ -49,6 +81,7 @@ def _name_pending_delivery(snapshot: Snapshot) -> str:
 def _build_outage_alert(snapshot: Snapshot, outage: TargetOutage) -> Alert | None:
     target_name = snapshot.target.name
     subject = name_outage_subject(target_name)
+    urgent_after = timedelta()
     match outage.kind:
         case OutageKind.NO_USABLE_KEY | OutageKind.LIMIT_SPENT:
             return None
@@ -56,6 +89,13 @@ def _build_outage_alert(snapshot: Snapshot, outage: TargetOutage) -> Alert | Non
             name = find_unresolved_stop(snapshot) or ""
         case OutageKind.DELIVERY_FAILED:
             name = _name_pending_delivery(snapshot)
+        case OutageKind.KEY_OVERWRITTEN:
+            subject = _name_cut_off_subject(target_name)
+            name = name_finding_alert(outage.reason, None)
+        case OutageKind.OLD_KEY_INVALID:
+            subject = _name_cut_off_subject(target_name)
+            name = name_finding_alert(outage.reason, outage.key)
+            urgent_after = _SPENDING_LAG
         case _:
             assert_never(outage.kind)
     return Alert(
@@ -64,6 +104,7 @@ def _build_outage_alert(snapshot: Snapshot, outage: TargetOutage) -> Alert | Non
         f"{target_name}: {outage.text}",
         AlertSeverity.OUTAGE,
         format_headline(target_name, outage.kind.value),
+        urgent_after=urgent_after,
     )
 
 

@@ -53,6 +53,7 @@ from rotator.core.rules.known_files import (
     list_keys_in_file,
     select_delivery_files,
 )
+from rotator.core.rules.needed_keys import list_needed_old_keys
 from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.target import HookEvent, HookInfo
 
@@ -86,10 +87,11 @@ def plan_delivery(snapshot: Snapshot) -> Plan | None:
 
 
 def request_old_key_lookups(snapshot: Snapshot) -> tuple[NeedKeyLookup, ...]:
-    """Request a lookup of each unobserved old key that a file has, or a pending delivery replaces.
+    """Request a lookup of each unobserved old key that an application may have.
 
-    If such a key was deleted, its application is down. Its absence from a listing does not prove
-    that, because keys move between workspaces.
+    That is a key that a file has, that a pending delivery replaces, or whose use shows that it is
+    needed. If such a key was deleted, its application is down. Its absence from a listing does not
+    prove that, because keys move between workspaces.
     """
     served = snapshot.served
     if served is None or snapshot.request is not None or snapshot.has_failed_optional_lookup:
@@ -103,13 +105,10 @@ def request_old_key_lookups(snapshot: Snapshot) -> tuple[NeedKeyLookup, ...]:
     keys = [key for file in files for key in list_keys_in_file(snapshot.ledger, file)]
     if is_pending:
         keys += list_keys_to_replace(snapshot, served)
-    hashes = dict.fromkeys(
-        key.hash
-        for key in keys
-        if key is not served
-        and not snapshot.find_lookup(key.hash)
-        and not is_known_invalid(snapshot, key)
-    )
+    keys = [key for key in keys if key is not served and not is_known_invalid(snapshot, key)]
+    # Even one that is recorded as disabled, because enabling it again ends the outage.
+    keys += (key for key in list_needed_old_keys(snapshot) if snapshot.ledger.tracks_key(key.hash))
+    hashes = dict.fromkeys(key.hash for key in keys if not snapshot.find_lookup(key.hash))
     if not hashes or not snapshot.target.is_configured:
         return ()
     # To the management key of another account, every key looks deleted, including the served key.

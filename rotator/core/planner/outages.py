@@ -8,16 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from datetime import timedelta
 from enum import Enum
 
-from rotator.core.formatting import format_exact_money, format_money
+from rotator.core.formatting import format_exact_money, format_money, short_hash
+from rotator.core.keys.model import find_invalid_reason
 from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.delivery_retries import describe_failure_after_revocation
+from rotator.core.rules.needed_keys import list_needed_old_keys
 from rotator.core.spending.thresholds import (
     NEARLY_SPENT_EFFECT,
+    NEARLY_SPENT_USD,
     advise_higher_limit,
     check_nearly_spent,
     compute_budget_usage,
@@ -25,9 +29,19 @@ from rotator.core.spending.thresholds import (
     format_stop_end,
     get_current_warning,
 )
+from rotator.core.target import AccessState
 
 _EARLY_STOP_SHARE = 0.05
 """Less than this share of the limit must be left too, or a limit of $2 would page at its half."""
+
+_OVERWRITE_REPORTED_FOR = timedelta(days=1)
+"""The value may be another account's working key, so afterwards only its finding remains."""
+
+_LOSS_BY_REASON = {
+    Reason.EXPIRED: "expired",
+    Reason.DISABLED: "was disabled outside rotator",
+    Reason.GONE: "was deleted outside rotator",
+}
 
 
 class OutageKind(Enum):
@@ -37,6 +51,8 @@ class OutageKind(Enum):
     LIMIT_SPENT = "the limit is spent"
     LIMIT_ALMOST_SPENT = "the limit is almost spent"
     DELIVERY_FAILED = "the delivery failed after a revocation"
+    KEY_OVERWRITTEN = "the key was overwritten"
+    OLD_KEY_INVALID = "the old key in use no longer works"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +85,9 @@ def list_outages(snapshot: Snapshot, findings: Iterable[Finding]) -> tuple[Targe
     outages += _check_spent_limit(snapshot)
     if text := describe_failure_after_revocation(snapshot):
         outages.append(TargetOutage(OutageKind.DELIVERY_FAILED, Reason.HOOK_FAILED, text))
+    # These are inferred, so they would only page again for an outage that is known.
+    if not outages and snapshot.access is AccessState.ACTIVE and snapshot.ledger.paused is None:
+        outages += (*_check_overwritten_key(snapshot), *_check_needed_old_keys(snapshot))
     return (*outages, *_check_almost_spent_limit(snapshot))
 
 
@@ -96,6 +115,11 @@ def _check_almost_spent_limit(snapshot: Snapshot) -> Iterator[TargetOutage]:
     warning = _find_urgent_warning(snapshot)
     if warning is None or not 90 <= warning.share < 100 or check_nearly_spent(snapshot) is None:
         return
+    # OpenRouter checks a request against the key's own remainder, which is larger after a rotation.
+    key = snapshot.find_served_key()
+    assert key is not None  # it was seen to be nearly spent
+    if (key.limit_remaining or 0.0) >= NEARLY_SPENT_USD:
+        return
     usage = compute_budget_usage(snapshot)
     limit = usage.limit or 0.0
     if usage.remaining < limit * _EARLY_STOP_SHARE:
@@ -105,3 +129,40 @@ def _check_almost_spent_limit(snapshot: Snapshot) -> Iterator[TargetOutage]:
             f"{advise_higher_limit(snapshot)}"
         )
         yield TargetOutage(OutageKind.LIMIT_ALMOST_SPENT, Reason.LIMIT_NEAR, text)
+
+
+def _check_overwritten_key(snapshot: Snapshot) -> Iterator[TargetOutage]:
+    """Find a foreign value, such as a placeholder, in a field that had a key."""
+    ledger = snapshot.ledger
+    foreign = ledger.foreign
+    # A list of keys may work, and rotator delivers no foreign value to files or push hooks.
+    if foreign is None or foreign.several or snapshot.delivers_key:
+        return
+    previous = ledger.find_last_retired_key()
+    had_key = previous is not None and previous.secret == ledger.secret
+    if had_key and snapshot.now - foreign.since < _OVERWRITE_REPORTED_FOR:
+        text = (
+            f"The key in {ledger.secret} was overwritten with a value that is no API key of this "
+            "account, so the application's requests are probably rejected. Unless that value is "
+            f"intended, run `rotator rotate {snapshot.target.name} --overwrite-foreign`."
+        )
+        yield TargetOutage(OutageKind.KEY_OVERWRITTEN, Reason.FOREIGN_VALUE, text)
+
+
+def _check_needed_old_keys(snapshot: Snapshot) -> Iterator[TargetOutage]:
+    """Find the old keys that stopped working before the application had switched."""
+    now = snapshot.earliest_now
+    for entry in list_needed_old_keys(snapshot):
+        if snapshot.ledger.tracks_key(entry.hash) and not snapshot.find_lookup(entry.hash):
+            continue  # The key was not observed, and may have been enabled again.
+        if (reason := find_invalid_reason(snapshot.find_key(entry.hash), now)) is None:
+            continue
+        if entry.disable_claimed:
+            reason = Reason.EXPIRED  # rotator has only removed the expired key since.
+        text = (
+            f"The old key {short_hash(entry.hash)} {_LOSS_BY_REASON[reason]} while it was in use, "
+            "and no newer key has spent anything, so the application's requests are probably "
+            "rejected. Make the application load its new key, for example with a restart. The "
+            "outage ends when the new key spends."
+        )
+        yield TargetOutage(OutageKind.OLD_KEY_INVALID, Reason.NOT_SWITCHED, text, entry.hash)

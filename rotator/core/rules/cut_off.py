@@ -63,15 +63,20 @@ def _find_disabled_key(snapshot: Snapshot, action: Action) -> RetiringKey | None
     return None
 
 
-def check_cut_off(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
-    """Return the incident for a key that was disabled in use, unless a newer key has spent."""
+def has_any_newer_key_spent(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether spending suggests a switch. Unlike `was_newer_key_used`, this is no proof."""
     newer = (snapshot.find_key(key.hash) or key for key in list_newer_old_keys(snapshot, entry))
     if was_newer_key_used(snapshot, entry) or any(key.usage for key in newer):
-        return None
+        return True
     # This is too weak for the drain, because rotator's own test of a key may move its last use.
     served = snapshot.find_served_key()
     used_at = served.last_used_at if served is not None and served.usage else None
-    if used_at and entry.last_used_at and is_use_after(used_at, entry.last_used_at):
+    return bool(used_at and entry.last_used_at and is_use_after(used_at, entry.last_used_at))
+
+
+def check_cut_off(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
+    """Return the incident for a key that was disabled in use, unless a newer key has spent."""
+    if has_any_newer_key_spent(snapshot, entry):
         return None
     detail = (
         f"The old key {short_hash(entry.hash)} was disabled. The key was last used at "

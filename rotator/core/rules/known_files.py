@@ -19,6 +19,7 @@ from rotator.core.model.application_files import FILE_MISSING, ObservedFile
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.removal import is_retired_by_removal
+from rotator.core.rules.switching import describe_expiry
 
 
 def list_keys_in_file(ledger: Ledger, file: ObservedFile) -> tuple[ServedKey | RetiringKey, ...]:
@@ -172,7 +173,7 @@ def check_known_copy(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
         advice = dict.fromkeys(format_copy_advice(snapshot, file, entry) for file in copies)
         detail = (
             f"The old key is still in {_format_paths(copies)}, so rotator treats the key as in "
-            f"use. {' '.join(advice)}"
+            f"use. {' '.join(advice)}{describe_expiry(snapshot, entry)}"
         )
         return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
     for file in snapshot.peer_files if is_retired_by_removal(snapshot.target, entry) else files:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from rotator.core.ledger.model import RemovalMode, RetiringKey
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
@@ -15,7 +17,12 @@ from rotator.core.rules.known_files import (
 from rotator.core.rules.removal import is_kept_by_removal, is_retired_by_removal
 from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
-from rotator.core.rules.switching import LATE_USE_REPORTED_FOR, explain_late_use, was_used_late
+from rotator.core.rules.switching import (
+    LATE_USE_REPORTED_FOR,
+    describe_expiry,
+    explain_late_use,
+    was_used_late,
+)
 
 
 def find_routine_disable_blocker(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
@@ -45,22 +52,40 @@ def check_not_switched(
 ) -> Finding | None:
     """Return a finding if a known file or a late use shows that an application has an old key.
 
-    There is no finding for a key that is invalid, is served by another target, or is not waiting
-    for a routine disable. There is also none while rotator has yet to deliver the new key itself,
-    which is a failure if it lasts.
+    There is no finding for a key that is disabled or expired, is served by another target, or is
+    not waiting for a routine disable. There is also none while rotator has yet to deliver the new
+    key itself, which is a failure if it lasts.
 
     Args:
         is_blocked: whether the key is reported as blocked, which says the same as a late use.
     """
-    if not _is_awaiting_drain(snapshot, entry) or snapshot.served_by_peers.get(entry.hash):
+    is_deleted = _is_deletion_unrecorded(snapshot, entry)
+    if not (is_deleted or _is_awaiting_drain(snapshot, entry)):
+        return None
+    if snapshot.served_by_peers.get(entry.hash):
         return None
     if snapshot.delivers_key and _awaits_delivery(snapshot):
         return None
+    late_use = None if is_blocked else _check_late_use(snapshot, entry)
+    if is_deleted:
+        return late_use and replace(late_use, detail="The old key was in use until it was deleted.")
     return (
         check_known_copy(snapshot, entry)
-        or (None if is_blocked else _check_late_use(snapshot, entry))
+        or late_use
         or check_source_file_unreadable(snapshot, entry)
     )
+
+
+def _is_deletion_unrecorded(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether only a lookup shows that a waiting key was deleted outside rotator.
+
+    Such a key's late use is still reported. Otherwise, the lookup that reveals the outage would make
+    the target `ok`, and each process without that lookup would send the warning again.
+    """
+    if snapshot.listing is None and not snapshot.may_read_values:
+        return False  # `status NAME` always makes the lookup, and its exit code is released.
+    is_deleted = entry.hash in snapshot.lookups and snapshot.find_key(entry.hash) is None
+    return is_deleted and _is_awaiting_drain(replace(snapshot, lookups={}), entry)
 
 
 def _check_late_use(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
@@ -75,6 +100,7 @@ def _check_late_use(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
     detail = (
         f"The old key is still being used, last on {used_at:%Y-%m-%d at %H:%M} UTC. "
         f"{explain_late_use(snapshot)} This warning ends a day after the key's last use."
+        f"{describe_expiry(snapshot, entry)}"
     )
     return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
 

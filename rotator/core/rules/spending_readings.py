@@ -25,6 +25,9 @@ from rotator.core.spending.thresholds import check_limit_exhausted
 MAX_BILLING_DELAY = timedelta(minutes=15)
 """How long after a request its cost may still be added to the key's spending."""
 
+READINGS_PER_WAIT = 8
+"""A busy old key's spending is recorded again after its wait so far, divided by this."""
+
 REVOKED_IN_USE = "revoked_in_use"
 """The entry of `Ledger.extensions` for the last served key that was revoked in a week of spending.
 

@@ -10,6 +10,7 @@ from functools import partial
 from rotator.adapters.logs.format import log_context
 from rotator.core.model.backoff import FailureCause, build_next_failure
 from rotator.core.model.request import OperatorRequest
+from rotator.core.planner.outages import OutageKind
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import AccessState, Target
 from rotator.daemon.controller.state import DaemonState, require_context
@@ -202,6 +203,10 @@ class Reconciler:
         if listing is None and name in context.fleet.dead_keys.dead_targets():
             # Without the listing, this reconcile would assume that the served key still works.
             listing = self._state.listing
+        if (report := self._state.registry.report(name)) is not None:
+            # Only OpenRouter shows these outages, so they would seem over without the lookups.
+            kinds = (OutageKind.LIMIT_ALMOST_SPENT, OutageKind.OLD_KEY_INVALID)
+            look_up_keys |= report.status.has_outage(*kinds)
 
         def work() -> ReconcileReport:
             observation = None

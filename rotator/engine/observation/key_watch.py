@@ -135,19 +135,18 @@ def _needs_reconcile(
     is_unchanged = (updated.listing.keys, peer_entries) == (previous_keys, snapshot.peer_entries)
     # An exhausted limit resets without any change to the key.
     is_unchanged &= check_limit_exhausted(updated) == check_limit_exhausted(snapshot)
-    if is_served_key_listed and is_unchanged and context.identity == snapshot.identity:
-        return False
-    early_stop = OutageKind.LIMIT_ALMOST_SPENT
-    if (early_stop in _list_outage_kinds(updated)) != (early_stop in _list_outage_kinds(snapshot)):
-        return True  # No plan shows this, but the alert is built from the last reconcile.
     deleted_key_lookups = {
         key_hash: lookup
         for key_hash, lookup in snapshot.lookups.items()
         if lookup.key is None and key_hash not in account.keys
     }
-    updated = sync_with_fleet(
-        context, replace(updated, identity=context.identity, lookups=deleted_key_lookups)
-    )
+    if deleted_key_lookups:
+        updated = replace(updated, lookups=deleted_key_lookups)
+    if _list_outage_kinds(updated) != _list_outage_kinds(snapshot):
+        return True  # No plan shows an outage, which can begin or end without a change to any key.
+    if is_served_key_listed and is_unchanged and context.identity == snapshot.identity:
+        return False
+    updated = sync_with_fleet(context, replace(updated, identity=context.identity))
     plan, last_plan = plan_target(updated), _get_last_plan(context, snapshot)
     has_new_findings = (plan.reason, plan.findings) != (last_plan.reason, last_plan.findings)
     return has_new_findings or bool(plan.action or plan.needs)

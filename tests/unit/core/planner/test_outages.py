@@ -1,0 +1,252 @@
+"""When an application counts as down. The deployment tests follow each outage into every channel."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from rotator.core.ledger.model import Deactivation, LimitWarning, RemovalMode
+from rotator.core.model.actions import Finding, NeedKeyLookup, Plan
+from rotator.core.model.application_files import ObservedFile
+from rotator.core.model.snapshot import PeerEntry
+from rotator.core.planner.delivery import request_old_key_lookups
+from rotator.core.planner.outages import OutageKind, list_outages
+from rotator.core.planner.status import build_target_status
+from rotator.core.reasons import Reason, Severity, TargetState
+from rotator.core.target import AccessState, KeySettings
+from tests.support.samples.builders import (
+    DAY,
+    FAILURE,
+    FOREIGN,
+    HOUR,
+    MINUTE,
+    NOW,
+    OTHER_PATH,
+    A,
+    B,
+    C,
+    after,
+    issued,
+    key_lookups,
+    ledger,
+    listing,
+    plan,
+    retiring,
+    served,
+    snapshot,
+    target,
+    with_ledger,
+    without_ledger,
+)
+from tests.unit.core.spending.builders import key
+
+UNUSED = issued(A, usage=0.0, last_used_at=None)
+USED_LATE = retiring(B, since=NOW - 2 * DAY, last_used_at=NOW - HOUR, looked_at=NOW - HOUR)
+OLD = issued(B, last_used_at=NOW - HOUR)
+
+
+def list_kinds(observed, *findings):
+    return [outage.kind for outage in list_outages(observed, findings)]
+
+
+def status_of(observed):
+    return build_target_status(observed, Plan(Reason.NOT_DUE))
+
+
+def old_key(reported=None, *, new=UNUSED, **recorded):
+    """Observe an old key that was used late. It is deleted, unless OpenRouter has `reported` it."""
+    lookups = key_lookups(new, reported) if reported else key_lookups(new, gone=(B,))
+    return snapshot(ledger(retiring=(replace(USED_LATE, **recorded),)), lookups=lookups)
+
+
+def recorded_as_deleted(**recorded):
+    return snapshot(ledger(deleted=(replace(USED_LATE, **recorded),)), listing=listing(UNUSED))
+
+
+def with_peer(record):
+    peer = PeerEntry(target(name="shop"), record, ledger().policy)
+    return replace(old_key(), peer_entries={B: (peer,)})
+
+
+DISABLED_BY_ROTATOR = {"disable_claimed": True, "disabled_at": NOW - 2 * MINUTE}
+OLD_KEY_OUTAGES = {
+    "deleted in the console": (old_key(), "was deleted"),
+    "disabled in the console": (old_key(replace(OLD, disabled=True)), "was disabled"),
+    "expired": (old_key(replace(OLD, expires_at=NOW)), "expired"),
+    "recorded as deleted since": (recorded_as_deleted(), "was deleted"),
+    "recorded as disabled since": (old_key(replace(OLD, disabled=True), disabled_at=NOW), "was disabled"),
+    "removed by rotator after its expiry": (recorded_as_deleted(expires_at=NOW - HOUR, **DISABLED_BY_ROTATOR), "expired"),
+    "only OpenRouter knows the late use": (old_key(replace(OLD, disabled=True), last_used_at=None), "was disabled"),
+    "the reading lags by an eighth of the wait": (old_key(since=NOW - 11 * DAY, last_used_at=NOW - 3 * DAY), "was deleted"),
+    "another target retires it too": (with_peer(USED_LATE), "was deleted"),
+    "a removed target's ledger serves it": (with_peer(served(B)), "was deleted"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", OLD_KEY_OUTAGES)
+def test_losing_an_old_key_in_use_is_an_outage(case):
+    observed, cause = OLD_KEY_OUTAGES[case]
+    (outage,) = list_outages(observed, ())
+    assert outage.kind is OutageKind.OLD_KEY_INVALID
+    assert outage.text.startswith(f"The old key {B[:12]} {cause} ")
+
+
+def overwritten(*, old=USED_LATE, **foreign):
+    value = replace(FOREIGN, **{"since": NOW - DAY + MINUTE, **foreign})
+    return snapshot(ledger(served=None, foreign=value, retiring=(old,) if old else ()))
+
+
+def spending(spent, *, share=90, limit=100.0, reset="monthly", **reported):
+    start = NOW.replace(day=1, hour=0) if reset else None
+    observed = key(A, spent, limit, **{"limit_remaining": limit - spent, **reported})
+    settings = KeySettings(limit=limit, limit_reset=reset) if limit else KeySettings()
+    return snapshot(
+        ledger(warned=LimitWarning(share, spent, limit, reset, start)),
+        target=target(key=settings),
+        listing=listing(replace(observed, limit_reset=reset)),
+    )
+
+
+def failed_delivery(observed):
+    failure = replace(FAILURE, reason=Reason.HOOK_FAILED)
+    return replace(
+        with_ledger(observed, announced=B, failure=failure), target=target(files=("/a",))
+    )
+
+
+SHARED = {"served_by_peers": {A: frozenset({"shop"})}, "listing": listing(key(A, 100, None))}
+ROWS = {
+    "an old key that works": (old_key(OLD), None),
+    "an old key that was enabled again": (old_key(OLD, disabled_at=NOW - HOUR), None),
+    "an old key that a listing merely lacks": (replace(old_key(), lookups={}, listing=listing(UNUSED)), None),
+    "an old key that never spent": (old_key(usage=0.0), None),
+    "an old key without a known use": (old_key(last_used_at=None), None),
+    "an old key that was used only in its grace period": (old_key(last_used_at=NOW - DAY - HOUR), None),
+    "an old key that was idle for days": (old_key(since=NOW - 5 * DAY, last_used_at=NOW - 3 * DAY), None),
+    "an old key that an operator retired": (old_key(removal=RemovalMode.AT_ONCE), None),
+    "an old key that rotator disabled": (old_key(**DISABLED_BY_ROTATOR), None),
+    "an old key that rotator is disabling": (old_key(disable_claimed=True, expires_at=NOW + DAY), None),
+    "an old key that rotator disabled before its expiry": (old_key(expires_at=NOW, **DISABLED_BY_ROTATOR), None),
+    "an old key that rotator disabled for another target": (with_peer(replace(USED_LATE, **DISABLED_BY_ROTATOR)), None),
+    "an old key that another target serves": (replace(old_key(), served_by_peers={B: frozenset({"shop"})}), None),
+    "a new key that has spent": (old_key(new=issued(A)), None),
+    "a key in between that has spent": (with_ledger(old_key(), deleted=(retiring(C),)), None),
+    "a new key that was not observed": (replace(old_key(), lookups=key_lookups(gone=(B,))), None),
+    "an old key of a deactivated target": (with_ledger(old_key(), paused=Deactivation(Reason.OVER_LIMIT, NOW)), None),
+
+    "a placeholder, for a day": (overwritten(), OutageKind.KEY_OVERWRITTEN),
+    "a management key": (overwritten(manages=True), OutageKind.KEY_OVERWRITTEN),
+    "a placeholder, after a day": (overwritten(since=NOW - DAY), None),
+    "several keys": (overwritten(several=True), None),
+    "a placeholder from the start": (overwritten(old=None), None),
+    "a placeholder at a newly configured path": (overwritten(old=retiring(secret=OTHER_PATH)), None),
+    "a placeholder that no file gets": (replace(overwritten(), target=target(files=("/a",))), None),
+    "a placeholder after the end of access": (replace(overwritten(), target=target(access=AccessState.ENDED)), None),
+    "a customer's placeholder": (replace(overwritten(), target=target(name="users/acme")), None),
+    "a removed target's placeholder": (replace(overwritten(), target=target(is_configured=False)), None),
+    "a target without a ledger": (without_ledger(), None),
+
+    "a spent limit": (spending(100, share=100), OutageKind.LIMIT_SPENT),
+    "a spent limit before its warning is recorded": (spending(100), None),
+    "a spent limit that a shared key does not have": (replace(spending(100, share=100), **SHARED), None),
+    "a lifetime limit with a remainder of $0": (spending(0, share=100, limit=0, reset=None), OutageKind.LIMIT_SPENT),
+    "a monthly limit of $0": (spending(0, share=100, limit=0), None),
+    "under $1 and 5% left": (spending(99.2), OutageKind.LIMIT_ALMOST_SPENT),
+    "under $1 left before its warning is recorded": (spending(99.2, share=75), None),
+    "under $1 left, but $1 on the served key": (spending(99.2, limit_remaining=1.0), None),
+    "under $1, but over 5% left": (spending(1.85, limit=2), None),
+    "an unobserved key near its limit": (replace(spending(99.2), listing=None), None),
+
+    "a failed delivery after a revocation": (failed_delivery(old_key()), OutageKind.DELIVERY_FAILED),
+    "a failed delivery while the old key works": (failed_delivery(old_key(OLD)), None),
+    "a delivery that has not failed yet": (with_ledger(failed_delivery(old_key()), failure=None), None),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", ROWS)
+def test_what_is_an_outage(case):
+    observed, kind = ROWS[case]
+    assert list_kinds(observed) == ([kind] if kind else [])
+
+
+@pytest.mark.parametrize("reason", [Reason.DISABLED_BY_HAND, Reason.TOO_MANY_DEAD])
+def test_an_application_without_a_usable_key_has_no_second_outage(reason):
+    assert list_kinds(old_key(), Finding(reason)) == [OutageKind.NO_USABLE_KEY]
+
+
+def test_an_outage_changes_no_state_but_does_not_look_healthy():
+    status = status_of(recorded_as_deleted())
+    assert (status.state, status.severity) == (TargetState.OK, Severity.WARNING)
+    assert "no longer works" in status.consumer_impact
+    assert status_of(snapshot()).severity is Severity.OK
+    assert status_of(overwritten()).severity is Severity.ERROR
+
+
+def test_a_lost_key_is_not_described_as_enabled():
+    status = status_of(old_key(since=NOW - 20 * DAY))
+    assert status.state is TargetState.BLOCKED
+    assert not status.displayed_findings
+
+
+LATE_USE_STATES = {
+    "a run keeps the warning": (old_key(), TargetState.ATTENTION),
+    "plain status keeps it": (replace(old_key(), listing=listing(UNUSED), may_read_values=False), TargetState.ATTENTION),
+    "status NAME has none": (replace(old_key(), may_read_values=False), TargetState.OK),
+    "a disabled key has none": (old_key(replace(OLD, disabled=True)), TargetState.OK),
+    "a key that was deleted in quarantine has none": (old_key(disabled_at=NOW), TargetState.OK),
+    "a key without a late use has none": (old_key(last_used_at=None), TargetState.OK),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", LATE_USE_STATES)
+def test_the_lookup_of_a_lost_key_keeps_the_released_exit_codes(case):
+    observed, state = LATE_USE_STATES[case]
+    status = status_of(observed)
+    assert status.state is state
+    assert not any("still being used" in finding.detail for finding in status.findings)
+
+
+LOOKUPS = {
+    "it is missing from the listing": (old_key(), listing(UNUSED), True),
+    "it may have been enabled again": (old_key(disabled_at=NOW), listing(UNUSED), True),
+    "it is listed": (old_key(), listing(UNUSED, OLD), False),
+    "the new key has spent": (old_key(), listing(issued(A)), False),
+    "no key was observed": (old_key(), None, False),
+    "its deletion is recorded": (recorded_as_deleted(), listing(UNUSED), False),
+}
+
+
+@pytest.mark.parametrize("case", LOOKUPS)
+def test_an_old_key_is_looked_up_only_to_confirm_an_outage(case):
+    observed, keys, is_looked_up = LOOKUPS[case]
+    needs = request_old_key_lookups(replace(observed, lookups={}, listing=keys))
+    assert needs == ((NeedKeyLookup(B, is_optional=True),) if is_looked_up else ())
+
+
+@pytest.mark.parametrize(
+    ("recorded_use", "new", "is_recorded"),
+    [(NOW - HOUR, UNUSED, True), (NOW - MINUTE, UNUSED, False), (NOW - HOUR, issued(A), False)],
+    ids=["the first late use", "a later one", "after the switch"],
+)
+def test_the_first_late_use_is_recorded_before_the_key_can_be_deleted(
+    recorded_use, new, is_recorded
+):
+    entry = retiring(
+        since=NOW - DAY - 5 * MINUTE, last_used_at=recorded_use, looked_at=NOW - MINUTE
+    )
+    keys = listing(new, issued(B, usage=2.0, last_used_at=NOW))
+    observed = snapshot(ledger(retiring=(entry,)), listing=keys)
+    assert (after(observed, plan(observed)).retiring[0].last_used_at == NOW) is is_recorded
+
+
+@pytest.mark.parametrize("warning", ["late use", "blocked", "in a file"])
+@pytest.mark.parametrize("expires_at", [NOW + DAY, NOW - DAY, None])
+def test_a_warning_about_an_old_key_names_its_coming_expiry(warning, expires_at):
+    since = NOW - (20 if warning == "blocked" else 2) * DAY
+    observed = old_key(OLD, since=since, expires_at=expires_at)
+    if warning == "in a file":
+        observed = replace(observed, peer_files=(ObservedFile("/a", digests=frozenset({B})),))
+    (finding,) = status_of(observed).attention_findings
+    assert ("expires on" in finding.detail) is (expires_at == NOW + DAY)
+    assert ("2026-06-11 at 12:00 UTC" in finding.detail) is (expires_at == NOW + DAY)
