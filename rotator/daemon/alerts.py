@@ -332,7 +332,7 @@ def build_outage_alerts(
 
     The alert is sent once for the outage, and once for each later kind of `error`.
     """
-    text = f"No key is changed until {store_title} is available again; served keys keep working. {cause}"
+    text = f"No key is changed until {store_title} is available again, and outages may go unreported. {cause}"
     return _report_store_fault(filter(None, ("away", classify_outage(error))), text)
 
 

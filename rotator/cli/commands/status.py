@@ -272,7 +272,12 @@ def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool)
 
 def _explain_stages(rows: list[StatusRow]) -> None:
     """On a terminal, explain the stages in the OLD column whose names do not speak for themselves."""
-    labels = {key.progress.stage.label for row in rows for key in row.view.retiring}
+    labels = {
+        key.progress.stage.label
+        for row in rows
+        for key in row.view.retiring
+        if key.key.hash not in row.view.old_key_outages
+    }
     meanings = [
         f"{stage.label} = {text}"
         for stage, text in _STAGE_MEANINGS.items()

@@ -19,7 +19,6 @@ from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, is_terminal
 from rotator.config import Config
 from rotator.core.formatting import format_names, format_time_until, pluralize
 from rotator.core.model.account_problems import ProblemKind
-from rotator.core.model.alerts import AlertSeverity
 from rotator.core.planner.mass_replacement import (
     advise_mass_replacement,
     is_blocked_by_max_dead,
@@ -74,8 +73,7 @@ def print_global_warnings(report: StatusReport) -> None:
             color=FAILURE_COLOR,
         )
     for problem in problems:
-        is_blocking = problem.kind.severity is AlertSeverity.BLOCKING
-        echo(f"{problem.text}.", color=FAILURE_COLOR if is_blocking else WARNING_COLOR)
+        echo(f"{problem.text}.", color=FAILURE_COLOR if problem.is_outage else WARNING_COLOR)
     throttled_until = report.throttled_until()
     if throttled_until is not None:
         echo(
@@ -150,7 +148,8 @@ def print_state_counts(rows: list[StatusRow], shown_rows: list[StatusRow]) -> No
 def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None:
     """Print the targets' findings and failures. Targets with the same note share one line."""
     names_by_sentence: dict[str, tuple[str, ...]] = {}
-    for row in rows:
+    # Outages come first, because a terminal shows only the first notes.
+    for row in sorted(rows, key=lambda row: not row.view.outages):
         status = with_shared_advice(row.view)
         sentences = list_notes(status)
         if status.failure is not None:

@@ -169,9 +169,10 @@ def _explain(reason: Reason) -> str:
 
 
 def list_notes(status: TargetStatus) -> list[str]:
-    """Return the sentences of a target's exemption and findings, except what `format_failure` covers."""
+    """Return the sentences of a target's outages, findings and exemption that `format_failure` lacks."""
     effects = dict(status.failure_effects)
-    notes = [finding.sentence for finding in status.displayed_findings if finding not in effects]
+    notes = list(status.outage_sentences)
+    notes += (finding.sentence for finding in status.displayed_findings if finding not in effects)
     return [*notes, status.exemption] if status.exemption else notes
 
 
@@ -252,6 +253,8 @@ def _format_retirement(status: TargetStatus, retiring: RetiringKeyStatus, now: d
     stage = progress.stage.label if is_terminal() else progress.stage.piped_label
     if retiring.is_deleted:
         return f"{stage}{until}. {Reason.GONE.meaning}"
+    if key.hash in status.old_key_outages:
+        return f"{stage}{until}. The key no longer works."
     return f"{stage}{until}.{explanation}{last_use}"
 
 

@@ -100,6 +100,8 @@ class AccountProblem:
         summary: the rest of a sentence about the key or target, or else a sentence of its own.
         advice: the next step, or "".
         alert: None if the problem is not notified.
+        outage_title: replaces the kind's title if the problem has become an outage. The kind stays,
+            because it decides metrics and exit codes.
     """
 
     kind: ProblemKind
@@ -108,6 +110,15 @@ class AccountProblem:
     alert: AlertId | None = None
     key: IssuedKey | None = None
     target: str | None = None
+    outage_title: str = field(default="", kw_only=True)
+
+    @property
+    def title(self) -> str:
+        return self.outage_title or self.kind.title
+
+    @property
+    def is_outage(self) -> bool:
+        return bool(self.outage_title) or self.kind.severity is AlertSeverity.BLOCKING
 
     @property
     def sentence(self) -> str:
@@ -116,7 +127,7 @@ class AccountProblem:
             return f"Unmanaged key {label_key(self.key)} {self.summary}"
         if self.target is not None:
             return f"{self.target} {self.summary}"
-        return f"{capitalize_first(self.kind.title)}: {self.summary}"
+        return f"{capitalize_first(self.title)}: {self.summary}"
 
     @property
     def text(self) -> str:

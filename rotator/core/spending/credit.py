@@ -15,6 +15,8 @@ from rotator.core.model.alerts import Alert, AlertSet, AlertSeverity, name_outag
 from rotator.core.spending.thresholds import NEARLY_SPENT_USD
 from rotator.core.spending.usage import ZERO_SPEND, UsageSnapshot
 
+_EARLY_STOP_TITLE = "the account's credits are almost exhausted"
+_EARLY_STOP_EFFECT = "OpenRouter rejects a request that could cost more"
 _ADVICE = "buy credits at OpenRouter"
 _SUBJECT = "*credit"
 _OUTAGE_SUBJECT = name_outage_subject(_SUBJECT)
@@ -144,7 +146,8 @@ class CreditBalance:
         exhausted = AlertId(_SUBJECT, _ENDED, now, outage_name=_ENDED)
         low = AlertId("*credit forecast", "low", now)
         checked = dict.fromkeys((exhausted.subject, low.subject), AlertSet(now))
-        report = AccountReport(checked={**checked, _OUTAGE_SUBJECT: self._check_early_stop()})
+        early_stop = self._check_early_stop()
+        report = AccountReport(checked={**checked, _OUTAGE_SUBJECT: early_stop})
         if runs_out_at is None or runs_out_at - now >= _LOW_CREDIT_HORIZON:
             return report
         if self.is_exhausted:
@@ -153,7 +156,13 @@ class CreditBalance:
         else:
             summary = f"at the current rate, they last until {runs_out_at.day} {runs_out_at:%B}"
             problem = AccountProblem(ProblemKind.CREDITS_LOW, summary, _ADVICE, low)
-        return replace(report, problems=(problem,))
+        report = replace(report, problems=(problem,))
+        if early_stop.alerts:
+            # The views show the outage instead of the forecast, which is still notified.
+            summary = f"only {format_money(self.remaining)} is left, and {_EARLY_STOP_EFFECT}"
+            outage = AccountProblem(problem.kind, summary, _ADVICE, outage_title=_EARLY_STOP_TITLE)
+            return AccountReport((outage,), report.build_alerts())
+        return report
 
     def _check_early_stop(self) -> AlertSet:
         """Report a balance that may never be exhausted, because requests are rejected before that."""
@@ -163,9 +172,8 @@ class CreditBalance:
             # The rate falls during the outage, so only new credits resolve the alert.
             return AlertSet(self.observed_at, unchecked=(_ENDED,))
         text = (
-            f"Only {format_money(self.remaining)} of the account's credits is left, and OpenRouter "
-            f"rejects a request that could cost more: {_ADVICE}"
+            f"Only {format_money(self.remaining)} of the account's credits is left, and "
+            f"{_EARLY_STOP_EFFECT}: {_ADVICE}"
         )
-        headline = "the account's credits are almost exhausted"
-        alert = Alert(_OUTAGE_SUBJECT, _ENDED, text, AlertSeverity.BLOCKING, headline)
+        alert = Alert(_OUTAGE_SUBJECT, _ENDED, text, AlertSeverity.BLOCKING, _EARLY_STOP_TITLE)
         return AlertSet(self.observed_at, (alert,))

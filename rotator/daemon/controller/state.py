@@ -256,7 +256,7 @@ class DaemonState:
         if pending_count := len(self.registry.pending_requests()):
             parts.append(f"{pending_count} waiting to be rotated on request")
         problems = self.report_account().select(View.SYSTEMD)
-        parts += dict.fromkeys(problem.kind.title for problem in problems)
+        parts += dict.fromkeys(problem.title for problem in problems)
         if self.resync_error is not None:
             parts.append("the last resync failed")
         audit_error = self.audit_attempt.error if self.audit_attempt is not None else None

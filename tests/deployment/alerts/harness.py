@@ -38,7 +38,7 @@ class ScrapedInstallation(ExitStack):
         self.step = HOUR / 2
         self.has_neighbor = False
         self.daemon = None
-        self._epoch = stand.times().timestamp()  # promtool's time starts at 0
+        self._epoch = None
         self._steps = 0
         self._series = defaultdict(dict)
         self._checks = []
@@ -54,6 +54,7 @@ class ScrapedInstallation(ExitStack):
 
     def start(self):
         self.close()
+        self._epoch = self._epoch or self.stand.times().timestamp()  # promtool's time starts at 0
         stop = threading.Event()
         runtime = create_runtime(self.stand.config(), mode="run", stopping=stop.is_set)
         self.enter_context(closing(runtime))
@@ -80,11 +81,21 @@ class ScrapedInstallation(ExitStack):
                 self._fire_timers()
                 self._scrape()
 
+    def reconcile(self, name):
+        self.daemon._reconciler._reconcile_target(name, None)
+
     def expect(self, alert):
         """Note for `verify` that this alert is firing now, or with None, that no alert is."""
+        self._expect_only(alert, f'alertname=~"{alert or ".+"}"')
+
+    def expect_critical(self, alert):
+        """Note that this is the only critical alert now, or with None, that there is none."""
+        self._expect_only(alert, 'severity="critical"')
+
+    def _expect_only(self, alert, selector):
         self._checks.append(
             {
-                "expr": f'group by (alertname) (ALERTS{{alertstate="firing",alertname=~"{alert or ".+"}"}})',
+                "expr": f'group by (alertname) (ALERTS{{alertstate="firing",{selector}}})',
                 "eval_time": f"{(self._steps * self.step).total_seconds():.0f}s",
                 "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}]
                 if alert

@@ -86,7 +86,9 @@ class Sample:
         **overrides: Any,
     ) -> DaemonState:
         """Build the state of a daemon that has been running these targets for nine days."""
-        daemon = SimpleNamespace(workers=8, heartbeat=timedelta(seconds=15))
+        daemon = SimpleNamespace(
+            workers=8, heartbeat=timedelta(seconds=15), resync=timedelta(hours=1)
+        )
         sha256, targets = digest("configuration"), tuple(self.targets.values())
         backend = SimpleNamespace(kind=VAULT_STORE)
         config = SimpleNamespace(
