@@ -169,10 +169,11 @@ def _explain(reason: Reason) -> str:
 
 
 def list_notes(status: TargetStatus) -> list[str]:
-    """Return the sentences of a target's outages, findings and exemption that `format_failure` lacks."""
+    """Return a target's outages, findings, waits and exemption, except what `format_failure` has."""
     effects = dict(status.failure_effects)
     notes = list(status.outage_sentences)
     notes += (finding.sentence for finding in status.displayed_findings if finding not in effects)
+    notes += (key.proof_wait for key in status.retiring if key.proof_wait)
     return [*notes, status.exemption] if status.exemption else notes
 
 
@@ -250,6 +251,8 @@ def _format_retirement(status: TargetStatus, retiring: RetiringKeyStatus, now: d
         last_use += " An application that still has this key must reload its key."
     elif retiring.awaits_successor:
         explanation = " The old key is idle, but stays enabled until a newer key has spent."
+    elif retiring.proof_wait:
+        explanation = " The old key is idle."
     stage = progress.stage.label if is_terminal() else progress.stage.piped_label
     if retiring.is_deleted:
         return f"{stage}{until}. {Reason.GONE.meaning}"

@@ -156,13 +156,13 @@ def test_a_weekly_application_that_stops_spending_at_a_rotation_is_reported_once
     assert (warning in app.run("status", NAME)) is is_reported
 
 
-def test_a_missing_restart_command_is_named_instead_of_the_likely_causes(app):
+def test_a_missing_restart_command_is_named_before_the_likely_causes(app):
     app.configure()
     app.run("rotate", NAME)
     use_old_key(app, app.first, hours=25)
     app.wait(code=3)
     output = app.run("status", code=3)
     assert "no restart command" in output
-    assert "container" not in output
+    assert output.index("no restart command") < output.index("shell, process manager or container")
     app.use(app.stand.value())
     assert "someone else" in app.run("status", NAME, code=3), "the application has restarted"
