@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple
-from datetime import timedelta
+from dataclasses import astuple, replace
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -11,7 +11,7 @@ from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.reasons import Reason
 from rotator.core.spending.accounting import advance_usage, compute_last_period
-from rotator.core.spending.usage import UsageSnapshot
+from rotator.core.spending.usage import KeyUsage, UsageSnapshot
 from tests.support.samples.builders import NOW, A, B, issued, ledger, retiring, served
 
 
@@ -142,3 +142,21 @@ def test_spending_moves_once_if_only_one_process_saw_the_adoption(unaware_spent,
             "": 0,
             "app": 35,
         }
+
+
+def test_usage_needs_saving_after_any_change_but_that_of_the_time():
+    at = datetime(2026, 8, 12, tzinfo=UTC)
+    later = at + timedelta(hours=1)
+    key = KeyUsage("a", SpendingReading(at, SpendCounters(1.0), SpendCounters(0.0)))
+    saved = UsageSnapshot(at, {}, keys={"1f": key})
+    seen_again = replace(key, spent=replace(key.spent, seen_at=later))
+    assert not UsageSnapshot(later, {}, keys={"1f": seen_again}).differs_from(saved)
+    assert replace(saved, attributed_to={"b": "a"}).differs_from(saved)
+    for keys in (
+        {},
+        {"1f": key, "2e": key},
+        {"1f": replace(key, target="b")},
+        {"1f": replace(key, is_final=True)},
+        {"1f": replace(key, spent=replace(key.spent, credits=SpendCounters(2.0)))},
+    ):
+        assert replace(saved, keys=keys).differs_from(saved)
