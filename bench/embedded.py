@@ -1,7 +1,7 @@
 """Measure the embedded store: rotations beside Vault, and the memory of many customers.
 
 python -m bench.embedded rotations [--targets 400] [--runs 5] [--raft]
-python -m bench.embedded memory [--customers 10000] [--copies]
+python -m bench.embedded memory [--customers 10000] [--copies [--release VERSION]]
 """
 
 from __future__ import annotations
@@ -26,23 +26,26 @@ from bench.customers import (
     wait_for_count,
 )
 from bench.daemon import IDLE_SECONDS, resident_memory, run_until_resynced
-from bench.fleet import start_fleet
+from bench.fleet import Fleet, customer_id, start_fleet
+from bench.release import open_source
 from bench.rotate import THREADS, time_command
 from bench.servers import Servers, start_servers
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from rotator.sandbox.openrouter.records import key_hash
 from rotator.secret import SecretFields
+from tests.compatibility.history import COMMITS
 from tests.support.servers.vault_server import free_port
 
 MAX_IDLE_MEBIBYTES = 150
-MAX_PEAK_MEBIBYTES = 512 / 1.3
-"""The chart's limit must be at least 1.3 times the peak."""
+MAX_PEAK_MEBIBYTES = 280
 
 ROTATIONS = 7
 """After this many, a ledger has all the deleted keys that it remembers, and stops growing."""
 
-RESYNCS = 3
+RESYNCS = 5
+"""Two resyncs must follow a poll that sees new spending. 10,000 keys are polled every six minutes."""
 
 
 def compare_rotations(target_count: int, runs: int, *, raft: bool) -> None:
@@ -116,9 +119,17 @@ def measure_memory(count: int, idle_seconds: float) -> float:
         return max(first_memory, measure_restarted_daemon(services, command, idle_seconds))
 
 
-def measure_peak_memory(count: int, idle_seconds: float) -> float:
+def spend_with_each_key(fleet: Fleet, count: int) -> None:
+    """Let each customer spend a different amount, because equal amounts would share their memory."""
+    for number in range(count):
+        key = fleet.read_key(customer_id(number))
+        fleet.sandbox.account.spend(key_hash(key), 0.01 + number / 1e6)
+
+
+def measure_peak_memory(count: int, idle_seconds: float, release: str | None) -> float:
     """Print and return the peak memory of a daemon whose customers are copies of an aged customer."""
-    with start_fleet(count, rotations=ROTATIONS) as fleet:
+    with open_source(release) as source, start_fleet(count, rotations=ROTATIONS) as fleet:
+        fleet.sandbox.account.total_credits = 1e9
         print(f"\n{count} copied customers, after {ROTATIONS} rotations each", flush=True)
         config = Path(fleet.command[-1])
         address = f"127.0.0.1:{free_port()}"
@@ -127,13 +138,14 @@ def measure_peak_memory(count: int, idle_seconds: float) -> float:
         # Only a resync that finds other keys is logged as `info`.
         command = [*fleet.command, "--log-level", "debug", "run"]
         with subprocess.Popen(
-            command, env=fleet.services.environment, stderr=subprocess.PIPE, text=True
+            command, cwd=source, env=fleet.services.environment, stderr=subprocess.PIPE, text=True
         ) as daemon:
             assert daemon.stderr is not None
             try:
                 for number in range(1, RESYNCS + 1):
                     if not any("resync complete" in line for line in daemon.stderr):
                         sys.exit("the daemon has exited")
+                    spend_with_each_key(fleet, count)
                     for route in ("/", "/metrics"):
                         httpx.get(f"http://{address}{route}", timeout=60).raise_for_status()
                     peak = resident_memory(daemon, peak=True)
@@ -167,14 +179,20 @@ def main() -> None:
     memory.add_argument(
         "--copies", action="store_true", help="copy an aged customer, and measure the peak"
     )
+    memory.add_argument("--release", choices=COMMITS, help="with --copies, measure this release")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind, to stop the child processes.
     if arguments.part == "rotations":
         compare_rotations(arguments.targets, arguments.runs, raft=arguments.raft)
         return
-    measure = measure_peak_memory if arguments.copies else measure_memory
+    if arguments.copies:
+        mebibytes = measure_peak_memory(arguments.customers, arguments.idle, arguments.release)
+    elif arguments.release:
+        parser.error("--release requires --copies")
+    else:
+        mebibytes = measure_memory(arguments.customers, arguments.idle)
     limit = MAX_PEAK_MEBIBYTES if arguments.copies else MAX_IDLE_MEBIBYTES
-    if measure(arguments.customers, arguments.idle) >= limit:
+    if mebibytes >= limit:
         sys.exit(f"the memory is above the limit of {limit:.0f} MiB")
 
 

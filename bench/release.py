@@ -13,8 +13,8 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -97,6 +97,13 @@ def prepare_source(source: Path) -> Path:
     if not Path(imported).resolve().is_relative_to(source.resolve()):
         sys.exit(f"Python imports {imported} in {source}: unset PYTHONSAFEPATH")
     return source
+
+
+@contextmanager
+def open_source(release: str | None) -> Iterator[Path]:
+    """Yield the prepared source tree of a release, or of this version for None."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield prepare_source(unpack(release, Path(folder)) if release else ROOT)
 
 
 def compare_startup(sources: list[Path], runs: int) -> bool:
