@@ -81,7 +81,7 @@ class AuditHistory:
         A read error or a damaged line is not raised, but added to `unreadable_files`.
 
         Args:
-            targets: select the events of these targets.
+            targets: select the events of these targets, and the commands for all targets.
             changes: the successful ledger changes to include. The rest are left out, because they
                 are numerous. Failed ledger changes are always included.
             max_bytes: read only this much from the end of the audit trail, and no compressed file.
@@ -89,6 +89,8 @@ class AuditHistory:
                 are empty, all events are selected.
         """
         selectors = [b'"target":' + dump_canonical_json(target) for target in targets]
+        if targets:
+            selectors.append(b'"detail":"--all"')
         selectors += [b'"key_hash":' + dump_canonical_json(key_hash) for key_hash in keys]
         change_selectors = [b'"change":' + dump_canonical_json(change) for change in changes]
 

@@ -59,7 +59,7 @@ class HistoryEntry:
         reason: the reason code. It is a string because a newer release may have written an unknown
             code.
         by: the operator who requested the change.
-        is_request: whether this is a command that only asks for a change, which follows later.
+        requested_reasons: for a command that asks for a replacement, the reasons that it can have.
         times: how often the event happened in a row.
         until: the time of the last repetition, if there was one.
         last_used_at: the latest known use of an old key.
@@ -73,7 +73,7 @@ class HistoryEntry:
     old_key: str | None = None
     reason: str | None = None
     by: str | None = None
-    is_request: bool = False
+    requested_reasons: frozenset[str] = frozenset()
     times: int = 1
     until: datetime | None = None
     last_used_at: datetime | None = None
@@ -103,7 +103,11 @@ def list_old_keys(ledger: Ledger) -> tuple[RetiringKey, ...]:
 
 def find_key_replaced_near(ledger: Ledger, at: datetime) -> str | None:
     """Return the hash of the old key that was replaced within minutes of `at`, or None."""
-    by_distance = {abs(key.since - at): key.hash for key in list_old_keys(ledger)}
+    by_distance = {
+        abs(key.since - at): key.hash
+        for key in list_old_keys(ledger)
+        if not key.never_served and (key.minted_at is None or key.minted_at <= at)
+    }
     closest = min(by_distance, default=None)
     return by_distance[closest] if closest is not None and closest <= _CLOCK_TOLERANCE else None
 

@@ -152,6 +152,8 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
     older_entries = [] if covers_period else _build_older_entries(ledgers, since, trail_start)
     latest = {name: versions[-1][1] for name, versions in ledgers.items() if versions}
     entries = [*older_entries, *history.merge_related_entries(audit_entries, latest)]
+    if names:  # The commands for all targets were read only to tell who caused a rotation.
+        entries = [entry for entry in entries if entry.target in targets]
 
     gap = None
     if older_entries or not is_complete or trail.unreadable_files:

@@ -309,3 +309,65 @@ def test_sentences_repeat_no_service_name_and_no_flag() -> None:
         "a hook failed: sh: exit code 1",
         "ana@ops-1 asked for a new key for every target",
     ]
+
+
+@pytest.mark.parametrize(
+    ("between", "by", "is_merged"),
+    [
+        ([failed("f1")], None, False),
+        ([replace(command("rotate", "--all"), target=None, by="SIGUSR1")], None, False),
+        ([command("leaked")], None, False),
+        (rotation("a0", OLD), None, False),
+        ([replace(command("rotate"), by="ben@ops-2")], "ben@ops-2", False),
+        ([failed("f1", target="search")], "ana@ops-1", True),
+        ([replace(command("rotate"), target="search", by="ben@ops-2")], "ana@ops-1", True),
+    ],
+)
+def test_a_request_is_merged_only_if_nothing_came_between(between, by, is_merged):
+    entries = history_entries(command("rotate"), *between, *rotation("a1", reason="requested"))
+    assert entries[-1].by == by
+    assert (entries[0].sentence != "ana@ops-1 asked for a new key") is is_merged
+
+
+@pytest.mark.parametrize(
+    ("asked", "reason", "is_merged"),
+    [
+        (command("rotate"), "gone", False),
+        (command("rotate"), "compromised", False),
+        (command("rotate"), "rolled_back", False),
+        (command("rotate", "--compromised"), "compromised", True),
+        (command("rotate", "--compromised"), "requested", False),
+        (command("rotate", "--overwrite-foreign"), "overwrite_foreign", True),
+        (command("rotate", "--overwrite-foreign"), "requested", True),
+        (command("rollback"), "requested", False),
+        (replace(command("rollback"), key_hash=NEW), "rolled_back", True),
+        (replace(command("rollback"), key_hash=OLD), "rolled_back", False),
+    ],
+)
+def test_a_request_is_merged_only_into_what_it_asked_for(asked, reason, is_merged):
+    operators = [entry.by for entry in history_entries(asked, *rotation("a1", reason=reason))]
+    assert operators == (["ana@ops-1"] if is_merged else ["ana@ops-1", None])
+
+
+def test_a_first_key_replaces_nothing():
+    entries = history_entries(*rotation("a1", OLD), *rotation("a2", reason="first_key"))
+    assert entries[-1].old_key is None
+
+
+def test_the_work_after_a_mass_failure_is_linear():
+    class Name(str):
+        __slots__ = ()
+        lookups = 0
+
+        def __hash__(self):
+            Name.lookups += 1
+            return super().__hash__()
+
+    def count_lookups(targets):
+        Name.lookups = 0
+        pattern = history_entries(failed("f1"), *rotation("a1"))
+        entries = [replace(entry, target=Name(n)) for entry in pattern for n in range(targets)]
+        merge_related_entries(entries, {})
+        return Name.lookups
+
+    assert count_lookups(200) <= 10 * count_lookups(20)

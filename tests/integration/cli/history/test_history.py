@@ -235,3 +235,16 @@ def test_an_unreadable_trail_is_not_reported_as_nothing_happened(rotated: Stand)
     assert (result.exit_code, result.stdout) == (1, "")
     assert "UTF-16" in result.stderr
     assert "as root" not in result.stderr
+
+
+def test_one_targets_history_does_not_credit_a_refused_request_with_a_forced_rotation(stand):
+    stand.call("run", "--once")
+    value = stand.value()
+    stand.put("changeme")
+    assert stand.call("rotate", "billing-api").exit_code == 3
+    stand.put(value)
+    assert stand.call("run", "--once", "--force").exit_code == 0
+    entries = stand.document("history", "billing-api")["entries"]
+    assert {entry["target"] for entry in entries} == {"billing-api"}
+    assert any(entry["sentence"].endswith("asked for a new key") for entry in entries)
+    assert entries[-1]["sentence"].startswith("replaced on request")

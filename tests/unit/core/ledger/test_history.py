@@ -55,3 +55,12 @@ def test_the_replaced_key_is_the_one_that_retired_closest_to_the_given_time() ->
     assert find_key_replaced_near(stored_ledger, NOW + HOUR) is None
     near = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW + HOUR / 60)))
     assert find_key_replaced_near(near, NOW + HOUR / 3600) == B
+
+
+def test_a_key_that_was_created_later_or_never_served_was_not_replaced():
+    def find(**fields):
+        return find_key_replaced_near(ledger(retiring=(retiring(B, since=NOW, **fields),)), NOW)
+
+    assert find(minted_at=None) == find(minted_at=NOW) == B
+    assert find(minted_at=NOW + HOUR / 60) is None
+    assert find(why=Reason.NEVER_SERVED) is None
