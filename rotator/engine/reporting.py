@@ -157,7 +157,7 @@ def log_waits(context: Context, snapshot: Snapshot, plan: Plan, before: Ledger |
         for wait in list_drain_waits(snapshot, ledger):
             if (wait.cause, wait.key) not in known:
                 _log_wait(name, wait)
-    if plan.reason is Reason.CLAIMED and snapshot.request is not None:
+    if plan.reason is Reason.CLAIMED:
         _log_claim_wait(context, snapshot)
     if plan.has_complete_findings and snapshot.target.is_configured:
         # These waits write nothing, so only this process knows that it has logged them.
@@ -168,17 +168,21 @@ def log_waits(context: Context, snapshot: Snapshot, plan: Plan, before: Ledger |
 
 
 def _log_claim_wait(context: Context, snapshot: Snapshot) -> None:
-    """Log once that a request waits for another process. An own claim follows a logged failure."""
+    """Log once that a target waits for another process. An own claim follows a logged failure."""
     claim = snapshot.claim
     finding = check_claim_in_progress(snapshot)
     if claim is None or finding is None or claim.holder == snapshot.identity.holder:
+        return
+    # Running replicas wait for each other all the time, but an older claim suggests a crash.
+    if snapshot.request is None and claim.started_at >= context.fleet.started_at:
         return
     name = snapshot.target.name
     wait_ids = frozenset({(str(finding.reason), claim.op)})
     if context.fleet.findings.record(_WAIT_SCOPE.format(name), wait_ids, complete=False):
         until = format_whole_seconds(snapshot.observed_ledger.claim_expires_at())
         extra = {"json_fields": {"reason": finding.reason, "key_hash": finding.key, "until": until}}
-        log.info("target %s: the request waits. %s", name, finding.sentence, extra=extra)
+        subject = "every change" if snapshot.request is None else "the request"
+        log.info("target %s: %s waits. %s", name, subject, finding.sentence, extra=extra)
 
 
 def log_keys_in_other_fields(context: Context, target: Target) -> None:

@@ -426,6 +426,7 @@ def create_runtime(
         clock.monotonic, EMERGENCY_WAIT_SECONDS if emergency is not None else inf
     )
     fleet = Fleet.for_targets(config.targets, complete=not config.ignored)
+    fleet = replace(fleet, started_at=clock.now())
     openrouter = config.openrouter
     rate_limiter = RateLimiter(
         clock, openrouter.writes_per_minute, stopping, openrouter.writes_per_day

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
+from rotator.core.formatting import short_hash
 from rotator.core.keys.attachments import merge_attachments
 from rotator.core.keys.model import (
     NewKeySpec,
@@ -33,6 +34,7 @@ from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.attachment_inheritance import resolve_configured_guardrail
 from rotator.core.rules.desired_state import is_compromised
 from rotator.core.rules.restrictions import can_wait_for_optional_fields
+from rotator.core.scheduling.timestamps import format_whole_seconds
 from rotator.engine.actions.attach import (
     Attachments,
     attach_best_effort,
@@ -52,6 +54,7 @@ from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.actions.permits import acquire_write_permit
 from rotator.engine.actions.restrictions import find_unknown_limit, record_missing_restrictions
 from rotator.engine.actions.retire import abort_on_conflicting_claim
+from rotator.engine.context import log
 from rotator.engine.observation.observe import read_secret_value
 from rotator.engine.observation.peer_ledgers import refresh_peer_ledgers
 from rotator.engine.observation.secret_fields import (
@@ -436,10 +439,15 @@ def _verify_key(attempt: ActionAttempt, candidate: Candidate) -> None:
 
     def probe_with_retries() -> None:
         delays = iter_retry_delays(_RETRY_DELAYS_SECONDS)
+        is_logged = False
         while (probe_error := _probe_key(attempt.context.issuer, candidate.secret)) is not None:
             delay = next(delays)
-            if attempt.claim_seconds_left(0.5) < delay or context.is_stopping():
+            seconds_left = attempt.claim_seconds_left(0.5)
+            if seconds_left < delay or context.is_stopping():
                 raise probe_error
+            if not is_logged:
+                _log_failed_probe(attempt, candidate.key.hash, probe_error, seconds_left)
+                is_logged = True
             context.clock.sleep(delay)
 
     try:
@@ -453,6 +461,20 @@ def _verify_key(attempt: ActionAttempt, candidate: Candidate) -> None:
         if not _is_rollback(attempt) and _may_lack_required_expiry(candidate, error):
             detail = f"{detail.rstrip('.')}. {_MAX_LIFETIME_ADVICE}"
         raise _build_abandon_error(attempt, candidate, reason, detail) from None
+
+
+def _log_failed_probe(
+    attempt: ActionAttempt, key_hash: str, error: ServiceError, seconds_left: float
+) -> None:
+    until = format_whole_seconds(attempt.context.clock.now() + timedelta(seconds=seconds_left))
+    log.info(
+        "target %s: key %s failed its first test, will retry until %s: %s",
+        attempt.snapshot.target.name,
+        short_hash(key_hash),
+        until,
+        error.summary,  # The error itself would add the field `reason`, on which alerts match.
+        extra={"json_fields": {"key_hash": key_hash, "until": until}},
+    )
 
 
 def _may_lack_required_expiry(candidate: Candidate, error: ServiceError) -> bool:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from rotator.core.formatting import short_hash
+from rotator.core.formatting import format_limit, short_hash
 from rotator.core.ledger.model import RetiringKey
 from rotator.core.reasons import EMERGENCY_REASONS, SCHEDULED_REASONS, Reason
 from rotator.core.scheduling.timestamps import format_whole_seconds
@@ -154,7 +154,7 @@ def label_key(key_hash: str, old_key: RetiringKey | None) -> str:
 def _log_step(
     intent: Event, key_hash: str | None, deletes_at: datetime | None, old_key: RetiringKey | None
 ) -> None:
-    from rotator.events import KeyCreate, KeyDisable, SecretPublish
+    from rotator.events import KeyCreate, KeyDisable, KeyLimitSet, SecretPublish
 
     subject = f"target {intent.target}" if intent.target else "account"
     message = f"{intent.log_message} {label_key(key_hash or '', old_key)}"
@@ -166,6 +166,9 @@ def _log_step(
         message += f" at {intent.path}#{intent.field}"
     elif isinstance(intent, KeyDisable):
         message += f" {_explain_disabling(intent)}"
+    elif isinstance(intent, KeyLimitSet):
+        limit = "none" if intent.limit is None else format_limit(intent.limit, intent.limit_reset)
+        message += f" to {limit}"
     if deletes_at is not None:
         fields["until"] = format_whole_seconds(deletes_at)
         message += f"; it will be deleted after {fields['until']} (`quarantine`)"

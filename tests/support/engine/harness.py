@@ -93,7 +93,7 @@ class Process:
             rate_limiter=RateLimiter(harness.clock, 6000),
             new_id=harness.new_id,
             refresh_target=harness.current,
-            fleet=Fleet.for_targets(harness.targets),
+            fleet=replace(Fleet.for_targets(harness.targets), started_at=harness.clock.now()),
         )
         self.context = harness.connect_applications(self.context, self.faults)
         self.reports: dict[str, ReconcileReport] = {}

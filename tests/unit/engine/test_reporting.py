@@ -13,8 +13,9 @@ from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.target import Blackout, DrainPolicy, KeySettings, RotationPolicy
 from rotator.engine.operations.hold import place_hold
 from rotator.engine.reconcile import reconcile
+from rotator.engine.storage.audit import run_audited
 from rotator.errors import TransientError
-from rotator.events import Phase
+from rotator.events import KeyLimitSet, Phase
 from rotator.web.audit_recorder import AuditRecorder
 from tests.support.engine.delivery_harness import DeliveryHarness, deploy_imported_key
 from tests.support.engine.harness import EngineHarness, operation, target
@@ -268,6 +269,54 @@ def test_any_logged_error_adds_its_fields_unless_they_are_given(engine):
     log.warning("%s", error, extra={"reason": "explicit"})
     reasons = [line["reason"] for line in engine.lines(service="vault")]
     assert reasons == ["unavailable", "unavailable", "explicit"]
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_only_a_claim_that_predates_the_process_is_logged_and_only_once(engine, is_restarted):
+    replica = engine.start_process()
+    engine.clock.advance(MINUTE)
+    engine.fail("create", Kind.DIE_AFTER)
+    engine.rotate()
+    engine.clock.advance(timedelta(seconds=5))
+    if is_restarted:
+        replica.boot()
+    for _ in range(3):
+        assert replica.run().plan.reason == "claimed"
+    assert [line["level"] for line in engine.lines("every change waits")] == ["info"] * is_restarted
+
+
+def test_a_key_that_fails_its_first_test_is_logged_once_with_the_deadline(engine):
+    assert engine.lines("first test") == []
+    engine.fail("whoami", Kind.ERROR)
+    deadline = engine.clock.now() + engine.context.settings.claim_timeout / 2
+    engine.rotate()
+    (line,) = engine.lines("failed its first test", level="info")
+    assert_until(line, deadline)
+    assert "reason" not in line
+
+
+def test_a_stopping_process_announces_no_retry_of_a_keys_test(engine):
+    engine.fail("whoami", Kind.ERROR)
+    engine.process.context = replace(
+        engine.context, is_stopping=lambda: len(engine.account.keys) > 1
+    )
+    engine.rotate()
+    assert engine.lines(level="error", reason="outage")
+    assert engine.lines("first test") == []
+
+
+@pytest.mark.parametrize(("limit", "text"), [(20.0, "$20/day"), (None, "none")])
+def test_a_changed_limit_is_logged_with_its_amount(engine, limit, text):
+    intent = KeyLimitSet(
+        op="a1/limit",
+        phase=Phase.INTENT,
+        key_hash=engine.old,
+        limit=limit,
+        limit_reset="daily",
+        include_byok_in_limit=False,
+    )
+    run_audited(engine.context, intent, lambda: None)
+    assert engine.lines(f"account: changed the limit of key {engine.old[:12]} to {text}")
 
 
 def test_the_log_explains_the_recovery_from_a_crash(engine):
