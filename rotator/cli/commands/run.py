@@ -16,7 +16,7 @@ from rotator.cli.common.key_rule_output import (
 )
 from rotator.cli.common.session import interruptible_caller, pass_session, terminal_caller
 from rotator.cli.common.state_styles import STATE_STYLES
-from rotator.cli.common.target_format import failure_to_json, target_to_json
+from rotator.cli.common.target_format import failure_to_json, format_failure, target_to_json
 from rotator.cli.output import echo, is_terminal, print_failure, print_json, warn
 from rotator.config.salvage import salvage_for_notification
 from rotator.core.formatting import (
@@ -28,7 +28,7 @@ from rotator.core.formatting import (
 )
 from rotator.core.model.actions import summarize_actions
 from rotator.core.planner.status import TargetStatus
-from rotator.core.reasons import TargetState
+from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.errors import ConfigurationError
 from rotator.services.run.failures import report_configuration_error
@@ -57,7 +57,19 @@ _NEXT_STEP_BY_STAGE = {
 }
 
 
-@click.command()
+class _RunCommand(click.Command):
+    """Names the command that takes the place of ``--dry-run``."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            if error.option_name != "--dry-run":
+                raise
+            ctx.fail("`run` has no --dry-run; `rotator plan` shows what a run would do")
+
+
+@click.command(cls=_RunCommand)
 @click.option("--once", is_flag=True, help="Do everything that is due now, then exit.")
 @click.option(
     "--force",
@@ -224,6 +236,21 @@ def _describe_bookkeeping(target: ReconciledTarget) -> str:
     return "updated its records"
 
 
+def _describe_failure(target: ReconciledTarget) -> str:
+    """Return a target's failure. During a backoff it is dated, because its cause may be fixed."""
+    status = target.status
+    now = status.observed_at
+    if not target.awaits_retry or status.failure is None or now is None:
+        return target.failure_message
+    text = f"failing {format_failure(status, status.failure, now, has_just_run=True)}"
+    blocker = status.rotation_blocker
+    is_due = status.next_due is not None and status.next_due <= now
+    # After another failure, such as a hook's, that command would replace a key needlessly.
+    if is_due and blocker is not None and blocker.reason is Reason.BACKING_OFF:
+        text += f" To retry now, run `rotator rotate {target.name}`."
+    return text
+
+
 def _format_target(target: ReconciledTarget) -> Iterator[str]:
     """Yield what the run did to a target and, after a failure, which old keys still work."""
     fallback = _describe_bookkeeping(target) if target.actions else "nothing done"
@@ -232,6 +259,6 @@ def _format_target(target: ReconciledTarget) -> Iterator[str]:
     if target.failure is None:
         yield summary
         return
-    yield f"{summary}: {target.failure_message}"
+    yield f"{summary}: {_describe_failure(target)}"
     for key_hash in target.overdue_keys:
         yield f"{target.name}: the old key {short_hash(key_hash)} still works"

@@ -269,8 +269,14 @@ def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:
     return f"{summary}. If that process has crashed, another one takes over {format_time_until(expires_at, now)}."
 
 
-def format_failure(status: TargetStatus, failure: FailureRecord, now: datetime) -> str:
-    """Return a failure's description: how often and why, the impact, and the next retry."""
+def format_failure(
+    status: TargetStatus, failure: FailureRecord, now: datetime, *, has_just_run: bool = False
+) -> str:
+    """Return a failure's description: how often and why, the impact, and the next retry.
+
+    Args:
+        has_just_run: whether a run has just skipped the retry, so that another run would not help.
+    """
     times = "" if failure.count == 1 else f"{failure.count} times in a row "
     since = format_local_time(failure.since, status.target.policy.timezone)
     retry = f"Next retry {format_time_until(failure.next_try, now)}."
@@ -278,6 +284,8 @@ def format_failure(status: TargetStatus, failure: FailureRecord, now: datetime) 
         retry = f"The hold stops the retries; `rotator deliver {status.target.name}` retries now."
     elif failure.next_try <= now:
         retry = "A retry is due; `rotator run --once` retries now."
+        if has_just_run:
+            retry = f"The retry is postponed; see `rotator status {status.target.name}`."
     cause = shorten_hook_failure(failure.reason.describe(failure.detail)).rstrip(". ")
     effects = dict.fromkeys(text for _, text in status.failure_effects if text)
     return " ".join((f"{times}since {since}: {cause}.", status.consumer_impact, retry, *effects))

@@ -51,10 +51,11 @@ class ReconciledTarget:
     Attributes:
         status: the target's status afterwards.
         actions: the types of the actions that were executed, in order.
-        failure: what failed in this run, or None.
+        failure: the target's current failure, which may be from an earlier run, or None.
         failure_message: `failure` in one line, or "".
         overdue_keys: hashes of old keys that are due to be disabled, and are still enabled.
         created_first_key: whether the run created the target's first key.
+        awaits_retry: whether the run ended by waiting, with `failure` stored in the ledger.
     """
 
     name: str
@@ -64,6 +65,7 @@ class ReconciledTarget:
     failure_message: str
     overdue_keys: tuple[str, ...]
     created_first_key: bool = field(default=False, kw_only=True)
+    awaits_retry: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,16 +268,20 @@ def _look_up_credentials(runtime: Runtime, context: Context) -> list[ExpiringCre
 
 def _summarize(report: ReconcileReport) -> ReconciledTarget:
     """Return one target's result: its status, actions, failure and overdue old keys."""
+    stored_failure = report.ledger.failure if report.ledger is not None else None
+    is_waiting = report.plan is not None and report.plan.action is None
     return ReconciledTarget(
         name=report.target.name,
         status=report.status,
         actions=report.executed_actions,
         created_first_key=report.created_first_key,
         failure=report.failure,
+        awaits_retry=is_waiting and stored_failure is not None and report.failure == stored_failure,
         failure_message=describe_blocker(report) if report.failure is not None else "",
         overdue_keys=tuple(
             retiring.key.hash
             for retiring in report.status.retiring
             if retiring.key.disabled_at is None and retiring.progress.is_due(report.finished_at)
+            if not retiring.key.never_served
         ),
     )

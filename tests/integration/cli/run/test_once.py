@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
 from datetime import timedelta
 
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.terminal import on_a_terminal
-from tests.support.stand import QUICK, Stand, eventually
+from tests.support.clock import shift_system_clock
+from tests.support.stand import DUE, QUICK, Stand, eventually
 
 
 @pytest.mark.slow
@@ -50,6 +52,7 @@ def test_a_claim_of_another_process_is_no_failure(stand: Stand) -> None:
     result = stand.call("run", "--once")
     assert result.exit_code == 0, result.output
     assert "changing" in result.stdout
+    assert result.stderr.count("every change waits") == 1
     assert "changing" in stand.call("status").stdout
 
 
@@ -208,3 +211,53 @@ def test_force_fails_if_a_rotation_has_to_wait(stand: Stand) -> None:
 def test_force_needs_once(stand: Stand) -> None:
     result = stand.call("run", "--force")
     assert (result.exit_code, "SIGUSR1" in result.stderr) == (2, True)
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+def test_a_run_during_a_backoff_dates_the_failure_and_names_the_retry(stand, has_key):
+    if has_key:
+        stand.call("run", "--once")
+        stand.write(policy=DUE)
+    stand.sandbox.account.read_only = True
+    eventually(lambda: stand.call("run", "--once").exit_code == 1, "the rotation fails")
+    stand.sandbox.account.read_only = False
+    result = stand.call("run", "--once")
+    assert result.exit_code == 1
+    assert re.search("failing since .* Next retry in .*`rotator rotate billing-api`", result.stdout)
+    assert stand.call("rotate", "billing-api").exit_code == 0
+
+
+def test_a_run_suggests_no_rotation_if_none_waits_for_the_backoff(stand):
+    stand.call("run", "--once")
+    stand.sandbox.account.read_only = True
+    stand.call("rotate", "billing-api")
+    output = stand.call("run", "--once").stdout
+    assert "Next retry in" in output
+    assert "rotator rotate" not in output
+
+
+def test_a_run_suggests_no_retry_that_a_hold_prevents(stand, monkeypatch):
+    stand.sandbox.account.read_only = True
+    assert "since" not in stand.call("run", "--once").stdout, "this failure is new"
+    stand.call("hold", "billing-api", "--why", "migration")
+    shift_system_clock(timedelta(minutes=2), monkeypatch.setattr)
+    output = stand.call("run", "--once").stdout
+    assert re.search("failing since .* The retry is postponed", output)
+    assert "rotator rotate" not in output
+
+
+@pytest.mark.usefixtures("instant_sleep")
+def test_a_new_key_that_failed_its_test_is_not_called_an_old_key(stand):
+    stand.sandbox.account.max_lifetime = timedelta(days=90)
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", status=403, count=None))
+    result = stand.call("run", "--once")
+    assert result.exit_code == 1
+    assert [key["disabled"] for key in stand.issued().values()] == [False]
+    assert "billing-api: the old key" not in result.stdout
+
+
+def test_dry_run_suggests_plan(stand):
+    result = stand.call("run", "--once", "--dry-run")
+    assert result.exit_code == 2
+    assert "`rotator plan`" in result.stderr
+    assert "No such option" in stand.call("run", "--xyzzy").stderr
