@@ -45,6 +45,7 @@ esac""",
     "pm2": "cp .env loaded",
     "systemctl": "cp .env loaded",
     "gh": "cat > ~/pushed",
+    "openclaw": "cat > ~/pushed",
     # The directory ~/web2 stands for the home directory on a second machine.
     "scp": 'cp "$1" "$HOME/${2%%:*}/${2#*:}"',
     "ssh": 'cd "$HOME/$1" && sh -c "$2"',

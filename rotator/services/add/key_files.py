@@ -20,6 +20,11 @@ _MAX_KEYS_IN_FILE = 100
 _MAX_LINES_FOR_KEY = 5
 _CONTEXT_CHARS = 80
 
+_PUSH_ADVICE = (
+    "For a key in a database or a password manager, use --name and --push with a command that "
+    "reads the key from standard input"
+)
+
 _NAME = r"[A-Za-z_][A-Za-z_.-]{0,47}(?:[0-9]{1,2}[A-Za-z_.-]{0,24})?"
 """A setting's name. It has at most one short number, unlike a token that is used as a name."""
 
@@ -118,8 +123,8 @@ def _read_key_file(path: Path, store: Path) -> KeyFile:
         )
     if not keys:
         raise ValueError(
-            "it contains no OpenRouter key (sk-or-...): name the file that has the application's "
-            "key, or put a key there first. For a key that is not in a file, use --push"
+            "it contains no OpenRouter key (sk-or-...): name the file from which the application "
+            f"reads its key. {_PUSH_ADVICE}. For a new application, put a key there first"
         )
     if len(keys) > _MAX_KEYS_IN_FILE:
         raise ValueError(
@@ -149,7 +154,7 @@ def _describe_read_error(path: Path, error: OSError) -> str:
             "runs rotator, or run rotator as the file's owner"
         )
     if isinstance(error, UnsuitableFileError):
-        return f"it {error.cause}: {error.advice or advice}"
+        return f"it {error.cause}: {error.advice or advice}. {_PUSH_ADVICE}"
     if isinstance(error, IsADirectoryError):
         example = f", such as {path / '.env'}" if os.path.lexists(path / ".env") else ""
         return f"it is a directory: {advice}{example}"

@@ -88,3 +88,15 @@ def test_a_failed_restart_after_a_revocation_says_that_requests_fail(user, monke
     assert "requests" in user.run("leaked", "--yes", code=3).partition("Revoked")[2]
     assert "requests" in user.run("rotate", "billing", "--compromised", code=3)
     assert "requests" not in user.run("rotate", "billing", code=3)
+
+
+@pytest.mark.parametrize("pages", [1, 300])
+def test_push_is_suggested_for_a_database_of_any_size(user, pages):
+    assert "--push" in user.refuse(
+        user.write("shop/keys.db", "SQLite format 3" + "\0" * 4096 * pages)
+    )
+
+
+def test_push_is_suggested_for_a_pipe(user, tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    assert "--push" in user.refuse(tmp_path / "pipe")
