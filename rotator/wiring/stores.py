@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +17,7 @@ from rotator.config.schema import StoreConfig, VaultConfig
 from rotator.core.model.credential_expiry import SHORT_TOKEN_LIFETIME, ExpiringCredential
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef, fold_case
-from rotator.errors import VAULT, RejectedError, UnauthorizedError
+from rotator.errors import VAULT, RejectedError, TransientError, UnauthorizedError
 from rotator.ports import Clock, KeySearch
 from rotator.secret import Secret
 from rotator.wait_budget import WaitBudget
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from rotator.adapters.vault.client import VaultTokenInfo
 
 _MAX_ELECTION_SECONDS = 60.0
+_VAULT_DEFAULT_MAX_TTL = timedelta(days=32)
 
 
 class StoreBackend(ABC):
@@ -228,8 +229,17 @@ class VaultBackend(StoreBackend):
         if not token.renewable or token.uses is not None:
             return
         # A renewal replaces the remaining TTL, which an operator may have extended.
-        if token.ttl is not None and token.lifetime is not None and token.ttl < token.lifetime:
+        if token.ttl is None or token.lifetime is None or token.ttl >= token.lifetime:
+            return
+        # Vault applies its current maximum, which may have been raised only to create this token.
+        if token.ttl > max(_VAULT_DEFAULT_MAX_TTL, token.lifetime / 2):
+            return
+        try:
             self.vault.renew_token(token.lifetime)
+        except TransientError as error:
+            # Vault denies a renewal with a 500, for example after the user's policies have changed.
+            if error.status != 500 or error.is_malformed:
+                raise
 
     def maintain(self) -> None:
         """Renew the token if it is due. Other calls do so too, but an idle daemon makes none."""

@@ -48,3 +48,55 @@ def test_a_failed_renewal_is_a_warning(stand):
     result = stand.call("run", "--once")
     assert result.exit_code == 0
     assert "failed to renew the Vault token" in result.stderr
+
+
+class UserLogin:
+    """A user of a real Vault, in an auth mount of its own, whose token the stand uses."""
+
+    def __init__(self, stand, real_vault, days):
+        self.admin, self.mount = prepared(stand, real_vault, POLICY)
+        self.admin.sys.enable_auth_method("userpass", path=self.mount)
+        self.set_max_ttl(days)
+        self.set_user(password="test", token_policies=self.mount, token_ttl=f"{days}d")
+        login = self.admin.write_data(f"auth/{self.mount}/login/jobs", data={"password": "test"})
+        self.token = stand.environment["STAND_VAULT_TOKEN"] = login["auth"]["client_token"]
+
+    def set_user(self, **settings):
+        self.admin.write_data(f"auth/{self.mount}/users/jobs", data=settings)
+
+    def set_max_ttl(self, days):
+        self.admin.sys.tune_auth_method(self.mount, max_lease_ttl=f"{days}d")
+
+    def set_days_left(self, days):
+        self.admin.auth.token.renew(self.token, increment=f"{days}d")
+
+    def read_days_left(self):
+        return round(self.admin.auth.token.lookup(self.token)["data"]["ttl"] / HOUR / 24)
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "maximum", "before", "after"),
+    [(365, 32, 183, 183), (365, 365, 182, 365), (40, 32, 33, 33), (40, 40, 31, 40)],
+)
+def test_a_token_with_over_32_days_and_half_of_its_lifetime_left_is_not_renewed(
+    stand, real_vault, lifetime, maximum, before, after
+):
+    login = UserLogin(stand, real_vault, lifetime)
+    login.set_days_left(before)
+    login.set_max_ttl(maximum)
+    assert stand.call("run", "--once").exit_code == 0
+    assert login.read_days_left() == after
+
+
+def test_a_renewal_that_is_denied_with_a_500_is_silent_and_the_expiry_is_notified(
+    stand, real_vault, receiver
+):
+    login = UserLogin(stand, real_vault, days=30)
+    login.set_days_left(1)
+    login.set_user(token_policies=f"{login.mount},reports")
+    stand.path.write_text(stand.path.read_text() + '[notify]\nto = [{ env = "NOTIFY_URL" }]\n')
+    result = stand.call("run", "--once", NOTIFY_URL=receiver.url)
+    assert result.exit_code == 0
+    assert "renew" not in result.stderr
+    assert login.read_days_left() == 1
+    assert any("Vault token expires" in message["message"] for message in receiver.messages)
