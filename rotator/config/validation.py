@@ -572,6 +572,17 @@ def find_missing_reset_warnings(targets: Mapping[int, TargetTable]) -> Iterator[
         )
 
 
+def find_over_limit_notes(targets: Mapping[int, TargetTable]) -> Iterator[ConfigProblem]:
+    """Yield a note for each target that is to be disabled at a limit, but configures none."""
+    for index, table in targets.items():
+        if table.key.over_limit == "disable" and table.key.limit is None:
+            yield ConfigProblem(
+                ("target", index, "key", "over_limit"),
+                "has no effect without `key.limit`, even if the key has a limit at OpenRouter: "
+                "set `key.limit` and `key.limit_reset`",
+            )
+
+
 def find_group_warnings(groups: Mapping[int, GroupTable]) -> Iterator[ConfigProblem]:
     """Yield warnings about groups that share a secret path, and customers who may get no limit."""
     first_group_by_secret: dict[tuple[str, str], int] = {}

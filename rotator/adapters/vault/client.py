@@ -328,6 +328,10 @@ class VaultClient:
         # Copy on write, because other threads may be iterating over the current dictionary.
         self._mounts = {**self._mounts, mount: until}
 
+    def list_assumed_mounts(self) -> list[str]:
+        """Return the mounts that `locate` has assumed, because Vault did not name them."""
+        return sorted(name for name, until in self._mounts.items() if until < math.inf)
+
     def _fetch_mount(self, path: str) -> str | None:
         """Ask Vault for a path's mount. Return None if Vault does not name it.
 

@@ -66,7 +66,13 @@ _TOO_MANY_STRINGS = Problem(
 _KV_UPGRADE_MESSAGE = "Upgrading from non-versioned"
 """The engine is being upgraded to version 2 (`vault kv enable-versioning`), which takes seconds."""
 
-_NO_ENGINE_PATTERN = re.compile(r'no handler for route "((?:auth/)?[^/"]+)')
+_NO_ENGINE_PATTERN = re.compile(r'no handler for route "((?:auth/)?[^/"]+)([^"]*)')
+_MOUNT_PATTERN = re.compile(" on (.+?)/(?:data|metadata)/")
+
+NESTED_MOUNT_HINT = (
+    "if the engine's mount contains a slash, write rotator's policy with "
+    "`rotator vault-policy --mount MOUNT`"
+)
 
 CHECK_ADDRESS_HINT = "check that the address points to Vault, and check any proxy"
 _NEEDS_TLS_HINT = (
@@ -231,6 +237,8 @@ def _describe_error_message(message: str, raw: RawVaultResponse, endpoint: str) 
             advice += (
                 f", or create the engine: `vault secrets enable -path={match[1]} -version=2 kv`"
             )
+            if match[2].count("/") > 2:  # more than `/data/NAME`
+                advice += f"; {NESTED_MOUNT_HINT}"
         return Problem(f"Vault has nothing at {match[1]}/", advice)
     return Problem(cause)
 
@@ -257,8 +265,11 @@ def kv1_advice(mount: str) -> str:
 
 def describe_missing_capability(needs: str) -> Problem:
     """Return the cause and advice for a missing capability such as ``read on secret/data/x``."""
+    command = "rotator vault-policy"
+    if (match := _MOUNT_PATTERN.search(needs)) and "/" in match[1]:
+        command += f" --mount {shlex.quote(match[1])}"
     advice = (
-        "correct that path, or add it to rotator's policy: `rotator vault-policy` prints the policy "
+        f"correct that path, or add it to rotator's policy: `{command}` prints the policy "
         "for the configured paths only"
     )
     return Problem(f"permission denied; needs {needs}", advice)

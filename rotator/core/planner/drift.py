@@ -57,9 +57,15 @@ from rotator.core.scheduling.schedule import get_rotation_period
 from rotator.core.spending.exemptions import needs_exemption
 from rotator.core.target import AccessState, OnDisabledAction
 
+ACCOUNT_MOVE_ADVICE = (
+    "If you changed accounts on purpose, for example after a trial in the sandbox, see "
+    "`rotator docs operations move-to-another-openrouter-account`."
+)
+
 MISSING_KEY_ADVICE = (
     "Requests with a deleted key fail, and rotator can replace that key about a minute after the "
-    "deletion. If nobody deleted the key, use a management key of the key's account."
+    "deletion. If nobody deleted the key, use a management key of the key's account. "
+    f"{ACCOUNT_MOVE_ADVICE}"
 )
 
 

@@ -90,6 +90,7 @@ from rotator.core.planner.delivery import (
     request_old_key_lookups,
 )
 from rotator.core.planner.drift import (
+    ACCOUNT_MOVE_ADVICE,
     diagnose_served_key,
     plan_first_ledger,
     plan_path_change,
@@ -190,10 +191,12 @@ def _collect_account_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
     """
     if snapshot.request is not None:
         return ()
-    unknown = ", ".join(sorted(snapshot.unknown_workspaces & snapshot.list_workspaces()))
-    findings: tuple[Finding, ...] = (
-        (Finding(Reason.WORKSPACE_UNKNOWN, f"Workspace: {unknown}."),) if unknown else ()
-    )
+    findings: tuple[Finding, ...] = ()
+    if unknown := snapshot.unknown_workspaces & snapshot.list_workspaces():
+        detail = f"Workspace: {', '.join(sorted(unknown))}."
+        if snapshot.target.key.workspace_id in unknown:
+            detail += " If `workspace_id` is wrong, correct it."
+        findings = (Finding(Reason.WORKSPACE_UNKNOWN, f"{detail} {ACCOUNT_MOVE_ADVICE}"),)
     ledger = snapshot.observed_ledger.ledger
     target = snapshot.target
     if ledger is not None and target.is_configured:

@@ -43,9 +43,7 @@ def list_account_keys(
         if not may_skip:
             warn(_INCOMPLETE_LISTING)
             raise
-        warn(
-            f"only one workspace is listed, because the management key may not list workspaces: {error}"
-        )
+        warn(f"only one workspace is listed, because the workspaces cannot be listed: {error}")
         return [(key, "default") for key in keys]
     if not workspaces:  # every account has a default workspace
         return [(key, "default") for key in issuer.list_keys(None)]

@@ -36,6 +36,8 @@ def check_key_ages(runtime: Runtime, warn: Callable[[str], None]) -> CheckResult
     except ServiceError as error:
         detail += f"; key ages cannot be recorded without listing every workspace: {error.summary}"
         hint = "if you need these records, use a management key that may read every workspace"
+        if error.status == 404:
+            hint = error.advice or hint  # A missing route has advice, unlike a hidden workspace.
         return CheckResult(_NAME, True, detail, hint if is_hidden(error) else suggest_fix(error))
     return CheckResult(
         _NAME, True, f"{detail}; the daemon or a scheduled run stores one each day", note=True

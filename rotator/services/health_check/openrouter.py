@@ -73,6 +73,8 @@ def check_credit(runtime: Runtime, *, is_store_usable: bool) -> Iterator[CheckRe
         credit = read_credit(runtime.issuer, runtime.clock, context)
     except ServiceError as error:
         hint = "give the management key permission to read credits to enable this check"
+        if error.status != 403:
+            hint = error.advice or "try again later"
         yield CheckResult("credit", True, f"not checked: {error.summary}", hint, warning=True)
         return
     if credit is None:

@@ -98,7 +98,9 @@ def check_served_keys(
             hint = f"`rotator status {unexplained[0]}` shows the cause"
             yield CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
     yield from _check_named_targets(context, named_rows, primary_groups)
-    yield from _probe_keys(context, (*named_rows, *_sample_one_per_workspace(report.rows)))
+    sample = _sample_one_per_workspace(report.rows)
+    failed_probes = list(_probe_keys(context, (*named_rows, *sample)))
+    yield from failed_probes
     if auto_deleted := tuple(row.target.name for row in rows if row.secret_deletion_time):
         detail = f"Vault will automatically delete the key of {format_names(auto_deleted)}, unless rotator rewrites the secret in time"
         hint = "set delete_version_after to 0s for that secret or its engine"
@@ -131,8 +133,10 @@ def check_served_keys(
             detail = "none yet: see `rotator plan`" if has_targets else "there are no targets"
             yield CheckResult(_CHECK_NAME, True, detail, note=True)
     elif counts or all(result.ok for result in problems):
+        # Only a sample was probed, so after a failure the number of working keys is unknown.
+        key = "an enabled key" if failed_probes else "a working key"
         yield CheckResult(
-            _CHECK_NAME, True, f"{format_target_count(working)} with a working key{intentional}"
+            _CHECK_NAME, True, f"{format_target_count(working)} with {key}{intentional}"
         )
     yield from _describe_summarized_groups(report)
     yield from announce_exemption_ends(context, report)

@@ -39,7 +39,7 @@ from rotator.services.health_check.state import (
 from rotator.services.health_check.vault import VaultChecks
 from rotator.services.status.account import find_account_problems
 from rotator.services.status.query import build_check_report
-from rotator.wiring import Runtime
+from rotator.wiring import Runtime, credential_sources
 from rotator.wiring.mode import Mode
 from rotator.wiring.stores import VaultBackend
 
@@ -116,10 +116,9 @@ def _run_online_checks(
     Args:
         names: the targets whose served keys are tested individually.
     """
-    results = check_local_setup(runtime)
+    local_results = check_local_setup(runtime)
     store = _choose_store_checks(runtime)
-    store_results, store_usable = store.check_access()
-    results += store_results
+    results, store_usable = store.check_access()
     if store_usable:
         if runtime.config.groups:
             results += check_customers(runtime)
@@ -138,7 +137,14 @@ def _run_online_checks(
     if key_result.ok and store_usable:
         results.append(check_key_ages(runtime, warn))
         results += _check_targets(runtime, store, names, warn)
-    return results
+    # An unreadable credential also fails each check that logs in with it.
+    settings = dict(credential_sources(runtime.config))
+    causes = [
+        result.detail for result in local_results if result.name in settings and not result.ok
+    ]
+    return local_results + [
+        result for result in results if not any(cause in result.detail for cause in causes)
+    ]
 
 
 def _choose_store_checks(runtime: Runtime) -> StoreChecks:

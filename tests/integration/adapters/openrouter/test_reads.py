@@ -99,12 +99,13 @@ def test_limits_of_an_unknown_shape_are_not_known(
 
 
 def test_a_limit_that_is_left_out_is_not_unlimited(
-    server: RawServer, issuer: OpenRouterIssuer
+    server: RawServer, issuer: OpenRouterIssuer, caplog: pytest.LogCaptureFixture
 ) -> None:
     body = key_json()
     del body["limit"]
     server.will(send_response(200, {"data": body}))
     assert not get_existing_key(issuer).limits_known
+    assert "OpenRouter's response lacks limit (logged only once)" in caplog.messages
 
 
 def test_fields_of_an_unknown_shape_are_unknown(

@@ -102,7 +102,9 @@ def test_an_exhausted_workspace_budget_is_found_by_probing_a_key(served: Stand) 
     account.budgets = [Budget("workspace", str(account.default_workspace), 5.0)]
     assert served_keys_report(served, code=0) == "2 targets with a working key"
     account.spend(served.served("search"), 6.0)
-    assert "the budget of $5 (workspace) is spent" in served_keys_report(served, code=3)
+    report = served_keys_report(served, code=3)
+    assert "the budget of $5 (workspace) is spent" in report
+    assert "working key" not in report
 
 
 @pytest.mark.slow

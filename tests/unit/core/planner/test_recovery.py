@@ -148,7 +148,11 @@ def test_an_unknown_workspace_is_reported_for_the_targets_that_use_it() -> None:
     stored_ledger = ledger(served=served(workspace="work-1"))
     observed = snapshot(stored_ledger, unknown_workspaces=frozenset({"work-1", "work-2"}))
     (finding,) = plan(observed).findings
-    assert finding == Finding(Reason.WORKSPACE_UNKNOWN, "Workspace: work-1.")
+    assert finding.reason is Reason.WORKSPACE_UNKNOWN
+    assert finding.detail.startswith("Workspace: work-1. If you changed accounts on purpose")
+    assert "`workspace_id`" not in finding.sentence
+    configured = replace(observed.target, key=replace(observed.target.key, workspace_id="work-1"))
+    assert "`workspace_id`" in plan(replace(observed, target=configured)).findings[0].sentence
     assert plan(replace(observed, request=OperatorRequest())).findings == ()
     assert plan(replace(observed, unknown_workspaces=frozenset({"work-2"}))).findings == ()
 
