@@ -8,6 +8,7 @@ from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.model.actions import Finding
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import KeyLookupResult
 from rotator.core.planner.delivery import build_delivery_report, describe_delivery_failure
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.restrictions import check_missing_restrictions
@@ -76,7 +77,11 @@ def confirm_published(
     if served.unguarded:
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
     if report is not None:
-        detail = f"{detail} {_describe_exhausted_limit(report, served.hash)}".strip()
+        if result_code is ResultCode.ROLLED_BACK:
+            warning = _describe_restored_limit(report)
+        else:
+            warning = _describe_exhausted_limit(report, served.hash)
+        detail = f"{detail} {warning}".strip()
     if missing := check_missing_restrictions(ledger, target.name):
         detail = f"{detail} {missing.sentence}".strip()
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
@@ -94,6 +99,16 @@ def confirm_published(
         until=until,
         delivery=delivery,
     )
+
+
+def _describe_restored_limit(report: ReconcileReport) -> str:
+    """Return a warning if the restored key has spent its own limit or the target's, or else ""."""
+    snapshot = report.snapshot
+    assert snapshot is not None  # its ledger has shown the rollback
+    if (key := report.published_key) is not None:
+        snapshot = replace(snapshot, lookups={key.hash: KeyLookupResult(key), **snapshot.lookups})
+    exhausted = check_limit_exhausted(snapshot)
+    return exhausted.sentence if exhausted else ""
 
 
 def _describe_exhausted_limit(report: ReconcileReport, served_hash: str) -> str:

@@ -7,13 +7,16 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import IssuedKey, NewKeySpec
+from rotator.core.keys.model import IssuedKey, NewKeySpec, SpendCounters
 from rotator.core.ledger.model import Ledger, RetiringKey, ServedKey
+from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.engine.operations.hold import place_hold
+from rotator.engine.operations.outcome import confirm_published
 from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.reconcile import ReconcileReport
 from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError
 from rotator.events import KeyEnable, KeyVerify, Phase, SecretPublish
@@ -637,3 +640,47 @@ def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_viola
 def rollback_request(harness: EngineHarness, key: str) -> OperatorRequest:
     """Return a new request to roll back to `key`."""
     return OperatorRequest(rollback=RollbackSelection(key))
+
+
+def spend(harness, key_hash, amount):
+    remaining = harness.account.keys[key_hash].limit - amount
+    harness.exempt_keys.add(key_hash)
+    harness.account.change(
+        key_hash, usage=amount, credits=SpendCounters(*[amount] * 4), limit_remaining=remaining
+    )
+
+
+@pytest.mark.parametrize(
+    ("configured", "old_spent", "new_spent", "is_warned"),
+    [
+        (10.0, 4.0, 6.0, True),
+        (10.0, 0.0, 10.0, True),
+        (10.0, 4.0, 1.0, False),
+        (None, 10.0, 1.0, True),
+        (None, 4.0, 10.0, False),
+    ],
+)
+def test_a_rollback_warns_if_the_restored_key_has_spent_its_limit(
+    configured, old_spent, new_spent, is_warned
+):
+    harness = EngineHarness((target(key=KeySettings(limit=10.0, limit_reset="monthly")),))
+    old, new = rotate_once(harness)
+    harness.targets = (target(key=KeySettings(limit=configured, limit_reset="monthly")),)
+    spend(harness, old, old_spent)
+    spend(harness, new, new_spent)
+    harness.run(full=True)
+    harness.process.boot()
+    outcome = roll_back_key(operation(harness.context, harness.targets[0]), None)
+    assert outcome.new == old
+    assert ("$10 limit reached" in outcome.detail) is is_warned
+
+
+def test_a_rollback_that_an_earlier_reconcile_has_published_is_confirmed():
+    harness = EngineHarness()
+    old, new = rotate_once(harness)
+    roll_back(harness, old)
+    report = roll_back(harness, old)
+    assert report.published_key is None
+    command = operation(harness.context, harness.targets[0])
+    outcome = confirm_published(command, report, report.ledger, new, ResultCode.ROLLED_BACK)
+    assert (outcome.new, outcome.detail) == (old, "")
