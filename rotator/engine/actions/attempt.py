@@ -546,7 +546,7 @@ class ActionAttempt:
         self.observed_ledger = ObservedLedger(
             written.version,
             written.created_time,
-            ledger,
+            context.fleet.ledgers.share(target.name, ledger),
             raw_document=raw_document,
             deletion_time=written.deletion_time,
         )

@@ -27,6 +27,7 @@ def test_a_cached_plan_belongs_to_one_snapshot_and_does_not_keep_it_alive():
 
     references = [weakref.ref(snapshot), weakref.ref(snapshot.ledger)]
     del watcher, snapshot
+    harness.process.reports.clear()
     gc.collect()
     assert [reference() for reference in references] == [None, None]
 
@@ -37,10 +38,9 @@ def test_readings_of_a_ledger_share_one_object_until_it_changes():
     first = observe_ledger(harness)
     assert observe_ledger(harness) is first
 
-    harness.run(request=OperatorRequest())
-    second = observe_ledger(harness)
-    assert second == harness.ledger() != first
-    assert observe_ledger(harness) is second
+    written = harness.run(request=OperatorRequest()).snapshot.ledger
+    assert written == harness.ledger() != first
+    assert observe_ledger(harness) is written
 
 
 def test_the_stored_usage_is_not_also_kept_as_a_document():
