@@ -19,6 +19,7 @@ from rotator.core.model.actions import (
     RotateKey,
     SetKeyLimit,
 )
+from rotator.core.model.request import OperatorRequest, is_emergency
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.incidents import find_incident
 from rotator.core.planner.key_warnings import list_key_warnings
@@ -86,8 +87,7 @@ class FollowUp:
         if isinstance(action, RotateKey) and _has_no_key_yet(before):
             self.created_first_key = True
             # An emergency's command searches the secret itself, after its revocations.
-            is_emergency = before.request is not None and before.request.compromised
-            is_searched = not (before.target.is_customer or is_emergency)
+            is_searched = not (before.target.is_customer or is_emergency(before.request))
             self.may_have_wrong_field = is_searched and attempt.has_keys_in_other_fields
         if isinstance(action, SetKeyLimit):
             self.set_limits[action.key] = action.limit
@@ -95,11 +95,11 @@ class FollowUp:
             self.disabled_in_use += ((attempt.observation, entry),)
 
     def note_incident(
-        self, attempt: ActionAttempt, incident: Finding, *, is_emergency: bool
+        self, attempt: ActionAttempt, incident: Finding, request: OperatorRequest | None
     ) -> None:
         """Record the incident that a successful action has responded to, now or after the loop."""
         # An emergency does not wait for the extra writes, and its operator knows of the problem.
-        if not is_emergency:
+        if not is_emergency(request):
             record_incident(attempt.context, attempt.snapshot, incident)
         elif incident.reason is Reason.WITHDRAWN:
             self.recreated_secret = attempt.snapshot, incident  # but not of the lost fields

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import datetime
+from typing import TypeGuard
 
 from rotator.core.ledger.model import Claim, ClaimKind, Ledger
 from rotator.core.reasons import EMERGENCY_REASONS
@@ -147,3 +148,8 @@ def _build_baseline(
         # While the secret is at the claim's base version, the claim's key is not published yet.
         maybe_published=claim is None or not claim.is_based_on(version, created_time),
     )
+
+
+def is_emergency(request: OperatorRequest | None) -> TypeGuard[OperatorRequest]:
+    """Return whether an operator has asked to revoke compromised keys, which nothing may delay."""
+    return request is not None and request.compromised

@@ -22,6 +22,7 @@ from rotator.core.model.actions import (
     UpdateLedger,
     WithdrawField,
 )
+from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.claims import build_claim
 from rotator.core.planner.retirement import (
@@ -64,7 +65,7 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
         blockers = (check_key_used_elsewhere(snapshot, key) for key in valid_keys)
         return Plan(finding.reason, findings=(finding, *filter(None, blockers)))
     # A leaked key cannot be replaced now. Mark it, so that resuming the target does not enable it.
-    if (request := snapshot.request) is not None and request.compromised:
+    if is_emergency(request := snapshot.request):
         leaked_keys = ledger.list_tracked_keys()
         served = ledger.served
         if request.single_key:  # the leaked key may be an old key instead of the served key

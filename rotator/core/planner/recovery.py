@@ -32,6 +32,7 @@ from rotator.core.model.actions import (
     RecoverClaim,
 )
 from rotator.core.model.backoff import FailureCause, build_target_failure
+from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.key_records import (
     build_restored_key,
@@ -130,7 +131,7 @@ def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
     # An unchanged secret proves that the key was not published, and the fence that it never will
     # be. Only then is it safe to remove the key without a grace period. An emergency skips the
     # first proof, because the key may have leaked.
-    if fence and (is_secret_unchanged or (request is not None and request.compromised)):
+    if fence and (is_secret_unchanged or is_emergency(request)):
         return _build_recovery_plan(
             claim, edits.AbandonAttempt(claim.nonce, failure=failure), fence=True
         )

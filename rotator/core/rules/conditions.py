@@ -13,6 +13,7 @@ from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.core.ledger.model import FailureRecord, Ledger
 from rotator.core.model.actions import Finding
 from rotator.core.model.expiry import compute_renewal_time, format_end_access_hint
+from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import (
     VAULT_CLOCK_RESOLUTION,
     ObservedLedger,
@@ -64,7 +65,7 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
     target = snapshot.target
     request = snapshot.request
     flags = "--overwrite-foreign"
-    is_leak = request is not None and request.compromised
+    is_leak = is_emergency(request)
     if is_leak:
         flags = f"--compromised {flags}"
     command = f"`rotator rotate {target.name} {flags}`"

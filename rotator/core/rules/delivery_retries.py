@@ -18,6 +18,7 @@ from rotator.core.formatting import format_names
 from rotator.core.ledger.model import RetiringKey, ServedKey
 from rotator.core.model.actions import Finding
 from rotator.core.model.application_files import DeliveryAttempts
+from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW, VAULT_CLOCK_RESOLUTION, Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.known_files import (
@@ -106,8 +107,11 @@ def compute_wait_end(snapshot: Snapshot) -> datetime | None:
 def is_delivery_urgent(snapshot: Snapshot) -> bool:
     """Return whether the delivery replaces a key that has leaked, or has just been revoked."""
     previous = snapshot.ledger.find_last_retired_key()
-    is_emergency = snapshot.request is not None and snapshot.request.compromised
-    return is_emergency or (previous is not None and previous.compromised) or _is_outage(snapshot)
+    return (
+        is_emergency(snapshot.request)
+        or (previous is not None and previous.compromised)
+        or _is_outage(snapshot)
+    )
 
 
 def _is_outage(snapshot: Snapshot) -> bool:

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Deactivation, Ledger, RemovalMode, RetiringKey, ServedKey
+from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import DesiredState, KeyState, compute_stage_with_peers
@@ -99,7 +100,7 @@ def is_compromised(snapshot: Snapshot, key: str) -> bool:
     records += [peer.key for peer in snapshot.peer_entries.get(key, ())]
     if any(record.compromised for record in records):
         return True
-    if request is None or not request.compromised or ledger is None:
+    if not is_emergency(request) or ledger is None:
         return False
     if request.single_key:
         return request.baseline is not None and request.baseline.served_hash == key

@@ -5,6 +5,7 @@ from __future__ import annotations
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import MAX_OTHER_REFS, RemovalMode, RetiringKey, TrackedKey
 from rotator.core.model.actions import Finding, Plan, UpdateLedger
+from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 
@@ -49,7 +50,7 @@ def plan_record_other_refs(snapshot: Snapshot) -> Plan | None:
     key, with at most `MAX_OTHER_REFS` fields. Returns None if there is nothing to add, in an
     emergency, and for a read-only command.
     """
-    if not snapshot.may_read_values or (snapshot.request and snapshot.request.compromised):
+    if not snapshot.may_read_values or is_emergency(snapshot.request):
         return None
     for key in snapshot.ledger.list_tracked_keys():
         unrecorded = snapshot.known_refs.get(key.hash, frozenset()).difference(key.elsewhere)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from rotator.core.model.actions import Plan
+from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import is_left_disabled
 from rotator.core.planner.plan import plan_target
@@ -55,9 +56,8 @@ def _find_owners_of_orphans(context: Context, snapshot: Snapshot) -> Snapshot:
     If a ledger is unavailable, the orphans are left to a later listing. A target without a key still
     takes them, because its next key inherits their limit.
     """
-    is_emergency = snapshot.request is not None and snapshot.request.compromised
     # An emergency cannot wait for these reads, and a customer is never renamed.
-    if snapshot.listing is None or is_emergency or snapshot.target.is_customer:
+    if snapshot.listing is None or is_emergency(snapshot.request) or snapshot.target.is_customer:
         return snapshot
     listed = tuple(snapshot.listing.keys)
     is_uncertain = observe_stale_peers(context, snapshot.target.name, listed) or isinstance(

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from rotator.core.model.outcome import Outcome, ResultCode
-from rotator.core.model.request import OperatorRequest
+from rotator.core.model.request import OperatorRequest, is_emergency
 from rotator.core.reasons import Reason
 from rotator.engine.context import Context
 from rotator.engine.observation.observe import Observation
@@ -97,7 +97,7 @@ def run_until(
             # finished in the meantime would not count, and the key would be rotated twice.
             request = replace(report.request or request, preempts_claim=False)
         is_claimed = report.plan is not None and report.plan.reason is Reason.CLAIMED
-        if request is not None and request.compromised and is_claimed:
+        if is_emergency(request) and is_claimed:
             # An emergency waits for another process only until its wait budget is spent.
             budget = context.wait_budget.remaining_seconds
             request = replace(request, preempts_claim=budget <= MIN_RETRY_SECONDS)

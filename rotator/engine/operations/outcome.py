@@ -7,7 +7,7 @@ from dataclasses import replace
 from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.model.actions import Finding
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
-from rotator.core.model.request import OperatorRequest
+from rotator.core.model.request import OperatorRequest, is_emergency
 from rotator.core.model.snapshot import KeyLookupResult
 from rotator.core.planner.delivery import build_delivery_report, describe_delivery_failure
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
@@ -133,7 +133,7 @@ def report_delivery(
 
     There is no report in an emergency, because its delivery comes later.
     """
-    if report is None or report.snapshot is None or (report.request and report.request.compromised):
+    if report is None or report.snapshot is None or is_emergency(report.request):
         return None, ""
     snapshot = inspect_known_files(operation.context, report.snapshot)
     delivery = build_delivery_report(snapshot, report.hook_results)

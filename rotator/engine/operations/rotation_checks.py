@@ -7,6 +7,7 @@ from dataclasses import replace
 from rotator.core.formatting import format_limit, format_names
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import is_emergency
 from rotator.core.planner.emergency import is_ledger_stale
 from rotator.core.reasons import Reason
 from rotator.engine.operations.loop import MIN_RETRY_SECONDS
@@ -91,8 +92,7 @@ def check_blocked(
     """
     failure, plan, request = report.failure, report.plan, report.request
     old_hash = baseline_key(request)
-    is_emergency = request is not None and request.compromised
-    if is_emergency and plan is not None and plan.reason is Reason.CLAIMED:
+    if is_emergency(request) and plan is not None and plan.reason is Reason.CLAIMED:
         recorded_failure = report.ledger.failure if report.ledger is not None else None
         if failure == recorded_failure:
             return None  # an earlier process failed; this one has yet to take the claim over
@@ -104,7 +104,7 @@ def check_blocked(
         return failure_outcome(operation, report, old_hash) if is_final else None
     if plan is None or plan.reason in (Reason.CLAIMED, Reason.BACKING_OFF):
         return None
-    if is_emergency and plan.action is not None:
+    if is_emergency(request) and plan.action is not None:
         return None  # the remaining steps were only postponed, and may disable a leaked key
     for finding in plan.findings:
         if finding.reason is Reason.LEFT_BEHIND:
