@@ -187,6 +187,10 @@ def collect_target_alerts(
             continue
         alerts = list(_list_status_alerts(status, report.finished_at, management_key_error))
         unchecked = _list_unchecked(snapshot)
+        # A replica that has yet to notice the loss still raises the warning about that key.
+        unchecked += tuple(
+            name_finding_alert(Reason.NOT_SWITCHED, key) for key in status.old_key_outages
+        )
         if snapshot is not None:
             spending = _list_spending_alerts(snapshot, status)
             if snapshot.access is AccessState.ENDED:

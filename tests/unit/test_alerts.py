@@ -264,3 +264,11 @@ def test_a_delivery_pages_once_from_its_failure_until_its_success():
         failed,
     )
     assert count_pages(*observations) == [0, 0, 1, 0, 0, 0, 1]
+
+
+def test_an_expiry_in_use_resolves_no_warning_that_a_replica_would_send_again():
+    expired = issued(B, last_used_at=NOW, expires_at=NOW)
+    stored = ledger(retiring=(retiring(B, since=NOW - 2 * DAY),))
+    alert_sets = collect(snapshot(stored, listing=listing(issued(A, usage=0.0), expired)))
+    sent = {"billing": {f"not_switched {B[:12]}": NOW - DAY}}
+    assert mark_alerts_sent(sent, alert_sets, NOW)["billing"] == sent["billing"]

@@ -12,13 +12,14 @@ from datetime import timedelta
 from enum import Enum
 
 from rotator.core.formatting import format_exact_money, format_money, short_hash
-from rotator.core.keys.model import find_invalid_reason
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.delivery_retries import describe_failure_after_revocation
 from rotator.core.rules.needed_keys import list_needed_old_keys
+from rotator.core.rules.spending_readings import MAX_BILLING_DELAY
 from rotator.core.spending.thresholds import (
     NEARLY_SPENT_EFFECT,
     NEARLY_SPENT_USD,
@@ -116,9 +117,8 @@ def _check_almost_spent_limit(snapshot: Snapshot) -> Iterator[TargetOutage]:
     if warning is None or not 90 <= warning.share < 100 or check_nearly_spent(snapshot) is None:
         return
     # OpenRouter checks a request against the key's own remainder, which is larger after a rotation.
-    key = snapshot.find_served_key()
-    assert key is not None  # it was seen to be nearly spent
-    if (key.limit_remaining or 0.0) >= NEARLY_SPENT_USD:
+    remainders = (key.limit_remaining for key in _list_keys_in_use(snapshot))
+    if not any(left is not None and left < NEARLY_SPENT_USD for left in remainders):
         return
     usage = compute_budget_usage(snapshot)
     limit = usage.limit or 0.0
@@ -129,6 +129,17 @@ def _check_almost_spent_limit(snapshot: Snapshot) -> Iterator[TargetOutage]:
             f"{advise_higher_limit(snapshot)}"
         )
         yield TargetOutage(OutageKind.LIMIT_ALMOST_SPENT, Reason.LIMIT_NEAR, text)
+
+
+def _list_keys_in_use(snapshot: Snapshot) -> Iterator[IssuedKey]:
+    """Yield the observed served key, and until it spends, the old keys that are used instead."""
+    served = snapshot.find_served_key()
+    assert served is not None
+    yield served
+    for entry in () if served.usage else snapshot.ledger.retiring:
+        key = snapshot.find_key(entry.hash) if snapshot.is_key_valid(entry.hash) else None
+        if key and key.last_used_at and key.last_used_at > entry.since + MAX_BILLING_DELAY:
+            yield key
 
 
 def _check_overwritten_key(snapshot: Snapshot) -> Iterator[TargetOutage]:
@@ -163,6 +174,6 @@ def _check_needed_old_keys(snapshot: Snapshot) -> Iterator[TargetOutage]:
             f"The old key {short_hash(entry.hash)} {_LOSS_BY_REASON[reason]} while it was in use, "
             "and no newer key has spent anything, so the application's requests are probably "
             "rejected. Make the application load its new key, for example with a restart. The "
-            "outage ends when the new key spends."
+            "outage ends when the new key spends, so try a request if the application is idle."
         )
         yield TargetOutage(OutageKind.OLD_KEY_INVALID, Reason.NOT_SWITCHED, text, entry.hash)

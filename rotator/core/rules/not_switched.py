@@ -82,10 +82,14 @@ def _is_deletion_unrecorded(snapshot: Snapshot, entry: RetiringKey) -> bool:
     Such a key's late use is still reported. Otherwise, the lookup that reveals the outage would make
     the target `ok`, and each process without that lookup would send the warning again.
     """
-    if snapshot.listing is None and not snapshot.may_read_values:
-        return False  # `status NAME` always makes the lookup, and its exit code is released.
-    is_deleted = entry.hash in snapshot.lookups and snapshot.find_key(entry.hash) is None
-    return is_deleted and _is_awaiting_drain(replace(snapshot, lookups={}), entry)
+    if entry.hash not in snapshot.lookups or snapshot.find_key(entry.hash) is not None:
+        return False
+    # In these cases, 0.15.0 makes the lookup too and reports nothing, so the exit code must stay.
+    is_named_in_command = snapshot.listing is None and not snapshot.may_read_values
+    is_in_file = any(entry.value_sha256 in file.digests for file in snapshot.files)
+    if is_named_in_command or is_in_file or _awaits_delivery(snapshot):
+        return False
+    return _is_awaiting_drain(replace(snapshot, lookups={}), entry)
 
 
 def _check_late_use(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:

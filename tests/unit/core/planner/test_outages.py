@@ -9,9 +9,11 @@ import pytest
 from rotator.core.ledger.model import Deactivation, LimitWarning, RemovalMode
 from rotator.core.model.actions import Finding, NeedKeyLookup, Plan
 from rotator.core.model.application_files import ObservedFile
+from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import PeerEntry
 from rotator.core.planner.delivery import request_old_key_lookups
 from rotator.core.planner.outages import OutageKind, list_outages
+from rotator.core.planner.retirement import plan_retirement
 from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason, Severity, TargetState
 from rotator.core.target import AccessState, KeySettings
@@ -19,6 +21,7 @@ from tests.support.samples.builders import (
     DAY,
     FAILURE,
     FOREIGN,
+    HELD,
     HOUR,
     MINUTE,
     NOW,
@@ -31,7 +34,6 @@ from tests.support.samples.builders import (
     key_lookups,
     ledger,
     listing,
-    plan,
     retiring,
     served,
     snapshot,
@@ -108,6 +110,17 @@ def spending(spent, *, share=90, limit=100.0, reset="monthly", **reported):
     )
 
 
+def spending_by_old_key(by_served_key=0.0, **reported):
+    """Observe $0.80 left of a limit of $100, two hours after a rotation."""
+    spent = 99.2 - by_served_key
+    old = key(B, spent, 100.0, limit_remaining=100 - spent, last_used_at=NOW)
+    new = key(A, by_served_key, 100.0, limit_remaining=100 - by_served_key)
+    observed = with_ledger(spending(99.2), retiring=(retiring(since=NOW - 2 * HOUR),))
+    return replace(
+        observed, listing=listing(replace(new, usage=by_served_key), replace(old, **reported))
+    )
+
+
 def failed_delivery(observed):
     failure = replace(FAILURE, reason=Reason.HOOK_FAILED)
     return replace(
@@ -155,6 +168,12 @@ ROWS = {
     "under $1 and 5% left": (spending(99.2), OutageKind.LIMIT_ALMOST_SPENT),
     "under $1 left before its warning is recorded": (spending(99.2, share=75), None),
     "under $1 left, but $1 on the served key": (spending(99.2, limit_remaining=1.0), None),
+    "under $1 left on the old key in use": (spending_by_old_key(), OutageKind.LIMIT_ALMOST_SPENT),
+    "under $1 left on the old key, after the switch": (spending_by_old_key(0.1), None),
+    "under $1 left on an idle old key": (spending_by_old_key(last_used_at=NOW - 2 * HOUR), None),
+    "under $1 left on an old key without a known use": (spending_by_old_key(last_used_at=None), None),
+    "under $1 left on a disabled old key": (spending_by_old_key(disabled=True), None),
+    "an old key in use that has no limit": (spending_by_old_key(limit=None, limit_remaining=None), None),
     "under $1, but over 5% left": (spending(1.85, limit=2), None),
     "an unobserved key near its limit": (replace(spending(99.2), listing=None), None),
 
@@ -193,6 +212,7 @@ LATE_USE_STATES = {
     "a run keeps the warning": (old_key(), TargetState.ATTENTION),
     "plain status keeps it": (replace(old_key(), listing=listing(UNUSED), may_read_values=False), TargetState.ATTENTION),
     "status NAME has none": (replace(old_key(), may_read_values=False), TargetState.OK),
+    "a key that stayed in its source file has none": (replace(old_key(), files=(ObservedFile("/a", digests=frozenset({B}), is_source=True),)), TargetState.OK),
     "a disabled key has none": (old_key(replace(OLD, disabled=True)), TargetState.OK),
     "a key that was deleted in quarantine has none": (old_key(disabled_at=NOW), TargetState.OK),
     "a key without a late use has none": (old_key(last_used_at=None), TargetState.OK),
@@ -224,20 +244,33 @@ def test_an_old_key_is_looked_up_only_to_confirm_an_outage(case):
     assert needs == ((NeedKeyLookup(B, is_optional=True),) if is_looked_up else ())
 
 
-@pytest.mark.parametrize(
-    ("recorded_use", "new", "is_recorded"),
-    [(NOW - HOUR, UNUSED, True), (NOW - MINUTE, UNUSED, False), (NOW - HOUR, issued(A), False)],
-    ids=["the first late use", "a later one", "after the switch"],
-)
-def test_the_first_late_use_is_recorded_before_the_key_can_be_deleted(
-    recorded_use, new, is_recorded
-):
+def late_use(recorded_use=NOW - HOUR, new=UNUSED, usage=2.0):
     entry = retiring(
         since=NOW - DAY - 5 * MINUTE, last_used_at=recorded_use, looked_at=NOW - MINUTE
     )
-    keys = listing(new, issued(B, usage=2.0, last_used_at=NOW))
-    observed = snapshot(ledger(retiring=(entry,)), listing=keys)
-    assert (after(observed, plan(observed)).retiring[0].last_used_at == NOW) is is_recorded
+    keys = listing(new, issued(B, usage=usage, last_used_at=NOW))
+    return snapshot(ledger(retiring=(entry,)), listing=keys)
+
+
+READINGS = {
+    "the first late use": (late_use(), True),
+    "also during a hold": (with_ledger(late_use(), hold=HELD), True),
+    "not a later one": (late_use(NOW - MINUTE), False),
+    "not after the switch": (late_use(new=issued(A)), False),
+    "not without new spending": (late_use(usage=1.0), False),
+    "not by a command": (replace(late_use(), request=OperatorRequest()), False),
+    "not for a removed target": (replace(late_use(), target=target(is_configured=False)), False),
+    "not by status": (replace(late_use(), may_read_values=False), False),
+    "not during a backoff": (with_ledger(late_use(), failure=FAILURE), False),
+    "not with a wrong clock": (replace(late_use(), now=NOW + HOUR), False),
+}
+
+
+@pytest.mark.parametrize("case", READINGS)
+def test_a_late_use_is_recorded_before_the_key_can_be_deleted(case):
+    observed, is_recorded = READINGS[case]
+    (entry,) = after(observed, plan_retirement(observed)).retiring
+    assert (entry.last_used_at == NOW) is is_recorded
 
 
 @pytest.mark.parametrize("warning", ["late use", "blocked", "in a file"])

@@ -41,7 +41,9 @@ IDLE = issued(B)
 
 
 def first_rotation(*, keys=(UNUSED, IDLE), waits=None, settings=None, **recorded):
-    entry = replace(retiring(B, minted_by_us=False, since=REPLACED), **recorded)
+    entry = replace(
+        retiring(B, minted_by_us=False, since=REPLACED, quiet_since=REPLACED), **recorded
+    )
     owner = target(files=("/app/.env",), policy=policy(**{"grace": 4 * DAY, **(waits or {})}))
     return snapshot(
         ledger(retiring=(entry,), announced=A, policy=RetirementPolicy.from_policy(owner.policy)),
@@ -79,6 +81,20 @@ def test_the_idle_key_is_disabled_only_once_a_lookup_shows_that_the_new_key_has_
     assert plan(first_rotation(keys=(IDLE,))).needs == (NeedKeyLookup(A),)
     assert plan(first_rotation()).reason is Reason.STILL_USED
     the_action(plan(first_rotation(keys=(issued(A), IDLE))), DisableOldKey)
+
+
+@pytest.mark.parametrize(
+    ("observed", "is_checked"),
+    [
+        (first_rotation(keys=(), looked_at=NOW - 11 * HOUR), False),
+        (first_rotation(keys=(), looked_at=NOW - 12 * HOUR), True),
+        (first_rotation(keys=(issued(A),), looked_at=NOW - HOUR), True),
+        (first_rotation(keys=(), since=NOW - 4 * DAY, looked_at=NOW - HOUR), True),
+    ],
+    ids=["not earlier", "after twelve hours", "after the proof", "at the end of the grace period"],
+)
+def test_the_waiting_key_is_checked_only_twice_a_day(observed, is_checked):
+    assert bool(plan_retirement(observed).needs) is is_checked
 
 
 def test_the_wait_hides_neither_free_requests_nor_a_shared_key():
