@@ -66,6 +66,12 @@ def test_every_page_for_contributors_is_linked_from_the_contributing_guide() -> 
     assert pages - linked == set()
 
 
+def test_the_upgrade_guide_leaves_the_steps_of_each_release_to_the_changelog() -> None:
+    guide = (ROOT / "docs/upgrade.md").read_text(encoding="utf-8")
+    assert re.findall(r"\d+\.\d+\.\d+", guide) == []
+    assert "../CHANGELOG.md" in LINK.findall(guide.partition("## Downgrade")[2])
+
+
 # --- commands ------------------------------------------------------------------------------------
 
 
