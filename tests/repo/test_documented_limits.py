@@ -54,6 +54,7 @@ CONSTANTS = {
     "end of the audit file that is searched for interrupted changes": "rotator.adapters.audit.writer._MAX_INTENT_SCAN_BYTES",
     "end of the audit trail that `status NAME` reads": "rotator.services.audit.history._MAX_RECENT_BYTES",
     "targets whose ledgers `history` reads": "rotator.services.audit.history._MAX_LEDGERS",
+    "targets whose other fields plain `status` searches": "rotator.services.status.query._MAX_SEARCHED_SECRETS",
     "targets with their own metrics": "rotator.web.metrics.MAX_TARGETS_WITH_SERIES",
     "lines of a notification": "rotator.daemon.alert_dispatcher._MAX_MESSAGE_LINES",
     "text in a log field": "rotator.adapters.logs.format._MAX_VALUE_CHARS",
