@@ -1,7 +1,7 @@
 """Read each customer's spending from Vault, to show it in your application. Requires httpx.
 
 VAULT_TOKEN needs the permission in the last line of `rotator vault-policy --sign-up GROUP`, which
-is commented out by default. See `rotator docs customer-signup allowances-of-customers`.
+is commented out by default. See `rotator docs json allowances-in-vault`.
 """
 
 import os

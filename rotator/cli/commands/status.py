@@ -161,7 +161,7 @@ def _problems_to_json(report: StatusReport) -> dict[str, Any]:
     """Return the part of the JSON document about the account's problems.
 
     Fields of status:
-        account_problems: the open [warnings about the account](monitoring.md#where-a-problem-is-shown),
+        account_problems: the open [warnings about the account](#where-a-problem-is-shown),
             the most severe first. Each has a `kind`, a `detail`, the next step in `advice`, and the
             `target` or the `hash` of the unmanaged key that it concerns
         stopped_keys: the unmanaged keys that a limit has stopped, with `hash`, `name` and `detail`.

@@ -11,7 +11,7 @@ from tests.support.docs.guides import blocks
 
 def test_the_documented_filter_lists_the_new_keys(stand):
     (stand.folder / "rotator.log").write_text(stand.run("run", "--once").stderr)
-    (command,) = blocks("monitoring.md", "Filter the log")
+    (command,) = blocks("json.md", "Filter the log")
     output = subprocess.check_output(["sh", "-c", command], cwd=stand.folder, text=True)
     assert output == f"billing-api\t{stand.served()}\n"
 

@@ -114,7 +114,7 @@ def build_json_document(results: Sequence[CandidateResult], *, single_key: bool)
         replaced, without_key: the targets that have a new key, and those that may have no working
             key now
         propagation_seconds: for how long OpenRouter may still accept the revoked key
-        verdict: [the result for the candidate](leaked-key.md#verdicts): `rejected`,
+        verdict: [the result for the candidate](#verdicts): `rejected`,
             `propagating`, `not_stopped`, `unidentified`, `not_checked` or `no_match`
         other_candidates: hashes that appeared alongside keys, and candidates that were not
             identified as a key. Each has `candidate` (masked), `verdict`, `key` and `detail`. If

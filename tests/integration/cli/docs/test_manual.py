@@ -199,7 +199,9 @@ def test_the_page_names_of_earlier_releases_still_work() -> None:
     assert [name for name in names if docs(name).exit_code] == []
 
 
-@pytest.mark.parametrize("link", ["rotation.md#guardrails", "notifications.md#incidents"])
+@pytest.mark.parametrize(
+    "link", ["rotation.md#guardrails", "notifications.md#incidents", "leaked-key.md#verdicts"]
+)
 def test_a_link_to_a_section_that_has_moved_still_works(link: str) -> None:
     assert docs(link).stdout.lstrip("# ").lower().startswith(link.partition("#")[2])
 

@@ -36,8 +36,8 @@ pytestmark = pytest.mark.usefixtures("fixed_date")
 
 EXAMPLES = ROOT / "examples"
 PAGE = EXAMPLES.with_name("docs").joinpath("spending.md").read_text()
-SIGN_UP_PAGE = (ROOT / "docs/customer-signup.md").read_text()
-DOCUMENTED_SNAPSHOT = json.loads(SIGN_UP_PAGE.partition("```json so-far\n")[2].partition("```")[0])
+JSON_PAGE = (ROOT / "docs/json.md").read_text()
+DOCUMENTED_SNAPSHOT = json.loads(JSON_PAGE.partition("```json so-far\n")[2].partition("```")[0])
 
 
 @pytest.fixture
