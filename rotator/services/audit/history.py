@@ -116,7 +116,7 @@ def read_recent_entries(
         with suppress(OSError):  # log rotation may remove a file, and these entries are optional
             trail = open_audit_history(config.audit.path, now - _RECENT_PERIOD)
             events = trail.read_outcomes(
-                ledgers, history.REPORTED_LEDGER_CHANGES, max_bytes=_MAX_RECENT_BYTES
+                ledgers, history.READ_LEDGER_CHANGES, max_bytes=_MAX_RECENT_BYTES
             )
             entries = history.merge_related_entries(history.build_history_entries(events), ledgers)
     return {
@@ -138,7 +138,7 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
 
     path = runtime.config.audit.path
     trail = open_audit_history(path, since) if path is not None else AuditHistory()
-    events = trail.read_outcomes(names, history.REPORTED_LEDGER_CHANGES)
+    events = trail.read_outcomes(names, history.READ_LEDGER_CHANGES)
     audit_entries = history.build_history_entries(events)
     trail_start = trail.oldest_event_at
     covers_period = trail_start is not None and trail_start <= since

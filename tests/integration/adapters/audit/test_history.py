@@ -337,6 +337,7 @@ def test_a_request_is_merged_only_if_nothing_came_between(between, by, is_merged
         (command("rotate"), "rolled_back", False),
         (command("rotate", "--compromised"), "compromised", True),
         (command("rotate", "--compromised"), "requested", False),
+        (command("rotate", "--compromised"), "compromised_key", False),
         (command("rotate", "--overwrite-foreign"), "overwrite_foreign", True),
         (command("rotate", "--overwrite-foreign"), "requested", True),
         (command("rollback"), "requested", False),

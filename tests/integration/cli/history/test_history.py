@@ -248,3 +248,18 @@ def test_one_targets_history_does_not_credit_a_refused_request_with_a_forced_rot
     assert {entry["target"] for entry in entries} == {"billing-api"}
     assert any(entry["sentence"].endswith("asked for a new key") for entry in entries)
     assert entries[-1]["sentence"].startswith("replaced on request")
+
+
+def test_a_request_during_anothers_rotation_is_not_credited_with_it(stand):
+    stand.call("run", "--once")
+    faults = stand.sandbox.faults
+    fault = faults.add(Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60))
+    ana = stand.start("rotate", "billing-api", SUDO_USER="ana")
+    eventually(lambda: faults.hits(fault), "the rotation has begun")
+    ben = stand.start("rotate", "billing-api", SUDO_USER="ben")
+    assert any("waiting" in line for line in ben.stderr)
+    faults.clear()
+    assert (ana.wait(), ben.wait()) == (0, 0)
+    entries = stand.document("history", "billing-api")["entries"]
+    assert sum(entry["sentence"].endswith("asked for a new key") for entry in entries) == 2
+    assert entries[-1]["sentence"].startswith("replaced on request")
