@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 from rotator.core.ledger.model import Ledger, RemovalMode
@@ -78,7 +79,7 @@ def confirm_published(
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
     if report is not None:
         if result_code is ResultCode.ROLLED_BACK:
-            warning = _describe_restored_limit(report)
+            warning = _describe_restored_limit(operation, report, old_hash)
         else:
             warning = _describe_exhausted_limit(report, served.hash)
         detail = f"{detail} {warning}".strip()
@@ -101,13 +102,19 @@ def confirm_published(
     )
 
 
-def _describe_restored_limit(report: ReconcileReport) -> str:
+def _describe_restored_limit(
+    operation: Operation, report: ReconcileReport, old_hash: str | None
+) -> str:
     """Return a warning if the restored key has spent its own limit or the target's, or else ""."""
     snapshot = report.snapshot
     assert snapshot is not None  # its ledger has shown the rollback
-    if (key := report.published_key) is not None:
-        snapshot = replace(snapshot, lookups={key.hash: KeyLookupResult(key), **snapshot.lookups})
-    exhausted = check_limit_exhausted(snapshot)
+    keys = [report.published_key]
+    if old_hash is not None and operation.target.key.limit is not None:
+        # The replaced key may have spent the rest of the limit since the last run.
+        with suppress(ServiceError):
+            keys.append(operation.context.issuer.get(old_hash))
+    lookups = {key.hash: KeyLookupResult(key) for key in keys if key is not None}
+    exhausted = check_limit_exhausted(replace(snapshot, lookups={**lookups, **snapshot.lookups}))
     return exhausted.sentence if exhausted else ""
 
 

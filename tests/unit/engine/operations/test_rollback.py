@@ -660,15 +660,17 @@ def spend(harness, key_hash, amount):
         (None, 4.0, 10.0, False),
     ],
 )
+@pytest.mark.parametrize("is_recorded", [True, False])
 def test_a_rollback_warns_if_the_restored_key_has_spent_its_limit(
-    configured, old_spent, new_spent, is_warned
+    configured, old_spent, new_spent, is_warned, is_recorded
 ):
     harness = EngineHarness((target(key=KeySettings(limit=10.0, limit_reset="monthly")),))
     old, new = rotate_once(harness)
     harness.targets = (target(key=KeySettings(limit=configured, limit_reset="monthly")),)
     spend(harness, old, old_spent)
     spend(harness, new, new_spent)
-    harness.run(full=True)
+    if is_recorded:
+        harness.run(full=True)
     harness.process.boot()
     outcome = roll_back_key(operation(harness.context, harness.targets[0]), None)
     assert outcome.new == old
