@@ -328,10 +328,6 @@ class VaultClient:
         # Copy on write, because other threads may be iterating over the current dictionary.
         self._mounts = {**self._mounts, mount: until}
 
-    def list_assumed_mounts(self) -> list[str]:
-        """Return the mounts that `locate` has assumed, because Vault did not name them."""
-        return sorted(name for name, until in self._mounts.items() if until < math.inf)
-
     def _fetch_mount(self, path: str) -> str | None:
         """Ask Vault for a path's mount. Return None if Vault does not name it.
 
@@ -574,3 +570,9 @@ def validate_secret_path(path: str) -> None:
     if problem:
         # Do not quote the path, which may contain control characters.
         raise RejectedError(SERVICE, "find secret", f"invalid path: {problem}")
+
+
+def list_assumed_mounts(vault: VaultClient) -> list[str]:
+    """Return the mounts that `locate` has assumed, because Vault did not name them."""
+    mounts = vault._mounts  # noqa: SLF001 - a method would become part of the released interface
+    return sorted(name for name, until in mounts.items() if until < math.inf)

@@ -71,7 +71,7 @@ _MOUNT_PATTERN = re.compile(" on (.+?)/(?:data|metadata)/")
 
 NESTED_MOUNT_HINT = (
     "if the engine's mount contains a slash, write rotator's policy with "
-    "`rotator vault-policy --mount MOUNT`"
+    "`rotator vault-policy --mount MOUNT`, and repeat that flag for each such mount"
 )
 
 CHECK_ADDRESS_HINT = "check that the address points to Vault, and check any proxy"
@@ -265,13 +265,12 @@ def kv1_advice(mount: str) -> str:
 
 def describe_missing_capability(needs: str) -> Problem:
     """Return the cause and advice for a missing capability such as ``read on secret/data/x``."""
-    command = "rotator vault-policy"
-    if (match := _MOUNT_PATTERN.search(needs)) and "/" in match[1]:
-        command += f" --mount {shlex.quote(match[1])}"
     advice = (
-        f"correct that path, or add it to rotator's policy: `{command}` prints the policy "
+        "correct that path, or add it to rotator's policy: `rotator vault-policy` prints the policy "
         "for the configured paths only"
     )
+    if (match := _MOUNT_PATTERN.search(needs)) and "/" in match[1]:
+        advice += f", and needs --mount for each mount that contains a slash, such as {match[1]}"
     return Problem(f"permission denied; needs {needs}", advice)
 
 

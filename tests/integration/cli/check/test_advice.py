@@ -36,7 +36,7 @@ def test_a_mount_with_a_slash_leads_to_the_right_policy(stand, real_vault):
     assert "guessed" not in result.stdout
 
     stand.path.write_text(stand.path.read_text().replace(f"{mount}/", f"{mount}/moved/"))
-    assert f"`rotator vault-policy --mount {mount}`" in stand.call("run", "--once").stdout
+    assert "--mount for each mount that contains a slash" in stand.call("run", "--once").stdout
 
 
 @pytest.mark.parametrize(
