@@ -260,5 +260,7 @@ def _format_target(target: ReconciledTarget) -> Iterator[str]:
         yield summary
         return
     yield f"{summary}: {_describe_failure(target)}"
+    unpublished = {entry.key.hash for entry in target.status.retiring if entry.key.never_served}
     for key_hash in target.overdue_keys:
-        yield f"{target.name}: the old key {short_hash(key_hash)} still works"
+        kind = "unpublished" if key_hash in unpublished else "old"
+        yield f"{target.name}: the {kind} key {short_hash(key_hash)} still works"

@@ -282,6 +282,5 @@ def _summarize(report: ReconcileReport) -> ReconciledTarget:
             retiring.key.hash
             for retiring in report.status.retiring
             if retiring.key.disabled_at is None and retiring.progress.is_due(report.finished_at)
-            if not retiring.key.never_served
         ),
     )

@@ -254,6 +254,7 @@ def test_a_new_key_that_failed_its_test_is_not_called_an_old_key(stand):
     assert result.exit_code == 1
     assert [key["disabled"] for key in stand.issued().values()] == [False]
     assert "billing-api: the old key" not in result.stdout
+    assert re.search(r"billing-api: the unpublished key \w+ still works", result.stdout)
 
 
 def test_dry_run_suggests_plan(stand):
