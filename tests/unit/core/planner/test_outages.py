@@ -283,3 +283,29 @@ def test_a_warning_about_an_old_key_names_its_coming_expiry(warning, expires_at)
     (finding,) = status_of(observed).attention_findings
     assert ("expires on" in finding.detail) is (expires_at == NOW + DAY)
     assert ("2026-06-11 at 12:00 UTC" in finding.detail) is (expires_at == NOW + DAY)
+
+
+@pytest.mark.parametrize(
+    ("in_file", "disabled_at", "is_looked_up"),
+    [(B, None, True), (A, None, False), (B, NOW, False)],
+    ids=["an old key", "not the served key", "not a key that is known to be disabled"],
+)
+def test_a_key_in_a_file_is_looked_up(in_file, disabled_at, is_looked_up):
+    observed = snapshot(
+        ledger(retiring=(retiring(B, disabled_at=disabled_at),), announced=A),
+        target=target(files=("/a",)),
+        files=(ObservedFile("/a", digests=frozenset({in_file})),),
+    )
+    assert bool(request_old_key_lookups(observed)) is is_looked_up
+
+
+def test_a_failed_delivery_says_whether_requests_still_work():
+    assert "may be rejected" in status_of(failed_delivery(old_key())).consumer_impact
+    assert "keeps working" in status_of(failed_delivery(old_key(OLD))).consumer_impact
+
+
+def test_a_failure_is_not_displayed_again_as_a_backoff():
+    backoff = Finding(Reason.BACKING_OFF)
+    status = replace(status_of(failed_delivery(old_key())), findings=(backoff,))
+    assert status.displayed_findings == ()
+    assert replace(status, failure=None).displayed_findings == (backoff,)

@@ -12,8 +12,10 @@ from rotator.core.model.snapshot import PeerEntry
 from rotator.core.reasons import Reason
 from rotator.core.rules.cut_off import (
     build_reported_edit,
+    check_cut_off,
     check_unused_successor,
     find_key_disabled_in_use,
+    has_any_newer_key_spent,
 )
 from rotator.core.rules.spending_readings import REVOKED_IN_USE, apply_first_reading
 from rotator.core.target import AccessState, RotationPolicy
@@ -173,3 +175,22 @@ def test_a_reported_key_stays_reported_even_if_it_is_written_back():
 
 def test_the_report_waits_for_another_process_s_claim():
     assert build_reported_edit(ledger(extensions=PENDING, claim=claim()), B) is None
+
+
+@pytest.mark.parametrize(("usage", "is_incident"), [(0.0, True), (1.0, False)])
+def test_disabling_a_key_in_use_is_an_incident_unless_the_new_key_has_spent(usage, is_incident):
+    entry = retiring(B, last_used_at=NOW - HOUR)
+    observed = snapshot(ledger(retiring=(entry,)), listing=listing(issued(A, usage=usage)))
+    assert bool(check_cut_off(observed, entry)) is is_incident
+
+
+@pytest.mark.parametrize(
+    ("old_use", "has_switched"), [(NOW - 3 * HOUR, True), (NOW, False), (None, False)]
+)
+def test_an_adopted_keys_spending_suggests_a_switch_only_after_the_old_keys_use(
+    old_use, has_switched
+):
+    entry = retiring(B, since=NOW - 4 * HOUR, last_used_at=old_use)
+    keys = listing(issued(A, last_used_at=NOW - HOUR))
+    observed = snapshot(ledger(served=served(A, claimed_at=None), retiring=(entry,)), listing=keys)
+    assert has_any_newer_key_spent(observed, entry) is has_switched

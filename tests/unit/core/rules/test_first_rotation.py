@@ -90,8 +90,15 @@ def test_the_idle_key_is_disabled_only_once_a_lookup_shows_that_the_new_key_has_
         (first_rotation(keys=(), looked_at=NOW - 12 * HOUR), True),
         (first_rotation(keys=(issued(A),), looked_at=NOW - HOUR), True),
         (first_rotation(keys=(), since=NOW - 4 * DAY, looked_at=NOW - HOUR), True),
+        (first_rotation(keys=(), looked_at=None), True),
     ],
-    ids=["not earlier", "after twelve hours", "after the proof", "at the end of the grace period"],
+    ids=[
+        "not earlier",
+        "after twelve hours",
+        "after the proof",
+        "at the end of the grace period",
+        "without any check",
+    ],
 )
 def test_the_waiting_key_is_checked_only_twice_a_day(observed, is_checked):
     assert bool(plan_retirement(observed).needs) is is_checked

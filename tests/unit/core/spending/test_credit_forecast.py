@@ -6,7 +6,12 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.spending.credit import CreditReading, add_reading, compute_daily_spend
+from rotator.core.spending.credit import (
+    CreditBalance,
+    CreditReading,
+    add_reading,
+    compute_daily_spend,
+)
 from tests.support.samples.builders import DAY, NOW
 
 
@@ -49,3 +54,17 @@ def test_weekends_do_not_move_the_forecast():
 def test_a_reading_from_a_wrong_clock_is_dropped():
     current = CreditReading(NOW, 5.0)
     assert add_reading([CreditReading(NOW + timedelta(days=400), 4.0)], current) == [current]
+
+
+@pytest.mark.parametrize(
+    ("remaining", "title", "is_outage"),
+    [
+        (30.0, "within a week", False),
+        (0.52, "almost exhausted", True),
+        (0.0, "are exhausted", True),
+    ],
+)
+def test_low_credits_are_an_outage_once_requests_can_fail(remaining, title, is_outage):
+    (problem,) = CreditBalance(NOW, remaining, daily_spend=10.0).report().problems
+    assert title in problem.title
+    assert problem.is_outage is is_outage

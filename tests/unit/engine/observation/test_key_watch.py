@@ -18,7 +18,15 @@ from rotator.engine.observation.key_watch import poll_key_listing
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
-from tests.support.engine.harness import INSTALLATION, EngineHarness, operation, target
+from tests.support.engine.harness import (
+    INSTALLATION,
+    PATH,
+    POLICY,
+    EngineHarness,
+    operation,
+    target,
+)
+from tests.support.engine.invariants import FIELD
 from tests.support.engine.watcher import Watcher
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 
@@ -175,3 +183,35 @@ def test_a_key_that_was_rolled_back_to_and_then_disabled_triggers_a_reconcile() 
     assert served.ledger.served is not None
     assert served.ledger.served.hash == old
     assert watcher.watch() == ()
+
+
+def test_an_outage_that_ends_without_a_change_to_any_key_is_noticed():
+    harness = EngineHarness((target(policy=replace(POLICY, grace=timedelta(days=3))),))
+    harness.run()
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: "changeme"})
+    harness.exempt_keys.add(harness.served_hash())
+    watcher = Watcher(harness)
+    assert watcher.reports["app"].status.outages
+    harness.clock.advance(timedelta(days=1, minutes=1))
+    assert watcher.watch() == ("app",)
+    assert not watcher.reports["app"].status.outages
+
+
+def test_an_unchanged_listing_leaves_a_due_rotation_to_the_schedule():
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.on_advance = lambda: None  # The application is idle.
+    watcher = Watcher(harness)
+    harness.clock.advance(2 * POLICY.every)
+    assert watcher.watch() == ()
+
+
+def test_an_adoption_is_noticed_although_the_listing_is_unchanged():
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=1))
+    harness.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", "0" * 16))))
+    watcher = Watcher(harness)
+    assert watcher.watch() == ()
+    harness.adopt_all()
+    assert watcher.watch() == ("app",)

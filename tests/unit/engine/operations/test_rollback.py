@@ -686,3 +686,20 @@ def test_a_rollback_that_an_earlier_reconcile_has_published_is_confirmed():
     command = operation(harness.context, harness.targets[0])
     outcome = confirm_published(command, report, report.ledger, new, ResultCode.ROLLED_BACK)
     assert (outcome.new, outcome.detail) == (old, "")
+
+
+@pytest.mark.parametrize(
+    ("limit", "had_key", "is_looked_up"),
+    [(10.0, True, True), (None, True, False), (10.0, False, False)],
+)
+def test_a_rollback_looks_up_a_replaced_key_only_for_a_configured_limit(
+    limit, had_key, is_looked_up
+):
+    harness = EngineHarness((target(key=KeySettings(limit=limit)),))
+    old, new = rotate_once(harness)
+    report = roll_back(harness, old)
+    command = operation(harness.context, harness.targets[0])
+    harness.faults.calls.clear()
+    replaced = new if had_key else None
+    confirm_published(command, report, report.ledger, replaced, ResultCode.ROLLED_BACK)
+    assert ("openrouter.get" in harness.faults.calls) is is_looked_up
