@@ -112,7 +112,7 @@ def test_a_whole_rotation_is_one_sentence_with_both_keys() -> None:
     ("reason", "sentence"),
     [
         ("cron", f"replaced on schedule: now serves {NEW[:12]}"),
-        ("requested", f"replaced on request: now serves {NEW[:12]}"),
+        ("requested", f"new key on request: now serves {NEW[:12]}"),
         ("compromised", f"replaced after a leak: now serves {NEW[:12]}"),
         ("expired", f"replaced: now serves {NEW[:12]}. The old key had expired"),
         ("rolled_back", f"rolled back: now serves {NEW[:12]}"),
@@ -125,7 +125,7 @@ def test_a_rotation_entry_includes_its_reason(reason: str, sentence: str) -> Non
 
 def test_a_requested_rotation_names_the_operator() -> None:
     assert sentences(command("rotate"), *rotation("a1", reason="requested")) == [
-        f"replaced by ana@ops-1: now serves {NEW[:12]}"
+        f"new key on request by ana@ops-1: now serves {NEW[:12]}"
     ]
     assert sentences(command("rotate"), *rotation("a1")) == [
         "ana@ops-1 asked for a new key",
