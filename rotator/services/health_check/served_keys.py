@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
+from dataclasses import replace
 from datetime import timedelta
 from math import inf
 
@@ -246,8 +247,8 @@ def _check_key(row: StatusRow) -> CheckResult | None:
 def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
     """Yield one result for each finding or failure that needs an operator, naming its targets.
 
-    These are warnings, because they do not affect applications yet. The exception is a foreign
-    value, which is a failure.
+    These are warnings, except for a foreign value, which is a failure. An old key's outage only
+    supplies the hint, because no outage changes an exit code.
     """
     targets_by_finding: dict[Finding, list[str]] = {}
     for row in rows:
@@ -255,7 +256,9 @@ def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]
         failure_findings = (Finding(failure.reason, failure.detail),) if failure is not None else ()
         for finding in (*row.view.attention_findings, *failure_findings):
             if finding.reason is not Reason.UNEXPLAINED_KEY:  # reported by the installation check
-                targets_by_finding.setdefault(finding, []).append(row.target.name)
+                detail = row.view.old_key_outages.get(finding.key, finding.detail)
+                shown = replace(finding, detail=detail)
+                targets_by_finding.setdefault(shown, []).append(row.target.name)
     for finding, names in targets_by_finding.items():
         hint = finding.detail or f"`rotator status {names[0]}` shows details"
         detail = f"{format_names(names)}: {finding.reason.meaning}"

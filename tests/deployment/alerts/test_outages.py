@@ -318,6 +318,8 @@ def test_all_channels_agree(row, stand, monkeypatch, receiver, pager):
         site.expect_critical(expected.critical)
         assert list_named_outages(shop.run("status", "shop")) == outages
         assert all(outage in shop.get("/") for outage in outages)
+        if "deleted" in row and OutageKind.OLD_KEY_INVALID.value in outages:
+            assert "Make the application load its new key" in shop.run("check")
 
         if expected.pager:
             next(parts, None)
