@@ -172,7 +172,7 @@ def test_recovery_of_a_flapping_vault_is_notified_once_it_is_stable(
         monkeypatch.setattr(notifications, "_FLAPPING_WINDOW", timedelta())
         notification_loop.send()
     assert [
-        "available again," in notification["message"] for notification in receiver.messages
+        "has resumed work" in notification["message"] for notification in receiver.messages
     ] == [
         False,
         True,
