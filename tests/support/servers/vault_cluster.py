@@ -103,7 +103,13 @@ class VaultNode:
             stop_process(process, 10)
 
     def call(
-        self, method: str, path: str, body: Mapping[str, Any] | None = None, token: str = ""
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None = None,
+        token: str = "",
+        *,
+        timeout: float = 5,
     ) -> Any:
         """Send a request and return the decoded body, or raise `VaultUnavailableError`."""
         request = urllib.request.Request(
@@ -113,7 +119,7 @@ class VaultNode:
             headers={"X-Vault-Token": token} if token else {},
         )
         try:
-            with urllib.request.urlopen(request, timeout=5) as response:
+            with urllib.request.urlopen(request, timeout=timeout) as response:
                 text = response.read()
         except urllib.error.HTTPError as error:
             with error:

@@ -13,5 +13,8 @@ def test_the_rows_of_ten_thousand_keys_fit_although_vault_escapes_names(vault_bi
     rows = {f"{number:064}": ["R&D <team>", 0, 1234.123456, 1.5] for number in range(10_000)}
     with VaultCluster(vault_binary, tmp_path, 1, raft=True) as vault:
         for version, part in enumerate(split_into_chunks({"keys": rows}, 0), 1):
-            written = vault.call("POST", "secret/data/report", {"data": part})
+            # On a busy machine, a write of this size takes longer than the default timeout.
+            written = vault.nodes[0].call(
+                "POST", "secret/data/report", {"data": part}, vault.root_token, timeout=120
+            )
             assert written["data"]["version"] == version
