@@ -29,6 +29,7 @@ COMMITS = {
     "0.13.0": "f57e73ba",
     "0.14.0": "6df1b617",
     "0.15.0": "39ed135d",
+    "0.16.0": "84e21ec7",
 }
 """The last commit of each release, oldest first."""
 
