@@ -30,6 +30,7 @@ from rotator.engine.storage.key_records import read_records
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import RotatorError
 from rotator.services.account.keys import select_entry
+from rotator.services.account.target_advice import TargetAdvice
 from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.common.config_file import (
     ManualEdit,
@@ -197,7 +198,10 @@ def _resolve_exception(
     if not is_hash and (named or reference in previous.exception_names):
         # The hashes keep the present keys excepted if they are renamed.
         return [(_NAMES, reference), *((_HASHES, key_hash) for key_hash in named)]
-    return [(_HASHES, select_entry(runtime.issuer, reference, caller, accepts_name=True).key.hash)]
+    advice = "the rule covers only unmanaged keys, so it needs no exception"
+    advise = partial(TargetAdvice(advice, advice).describe, runtime.config, caller)
+    entry = select_entry(runtime.issuer, reference, caller, accepts_name=True, advise=advise)
+    return [(_HASHES, entry.key.hash)]
 
 
 def _add_exception(text: str, setting: str, value: str) -> str:

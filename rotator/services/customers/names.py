@@ -39,7 +39,7 @@ def expand_customer_ids(
     if not ids or not config.groups or config.ignored:
         return tuple(names)
     try:
-        customers = _find_customers(config, ids, caller)
+        customers = find_customers(config, ids, caller)
     except ServiceError as error:
         # The command decides what an unknown name means: `history` works without the store.
         caller.warn(f"failed to look up {', '.join(sorted(ids))} in the customer lists: {error}")
@@ -58,7 +58,7 @@ def expand_customer_ids(
     return tuple(expanded)
 
 
-def _find_customers(config: Config, ids: set[str], caller: Caller) -> list[CustomerRef]:
+def find_customers(config: Config, ids: set[str], caller: Caller) -> list[CustomerRef]:
     """Return the customers of all groups that have these ids, even if their settings are invalid.
 
     The command loads the customer lists itself, so this normally only searches them for the ids.

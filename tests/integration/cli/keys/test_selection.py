@@ -6,6 +6,8 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.scenarios.customers import GROUP
 from tests.support.scenarios.unmanaged import make_key
 
 
@@ -52,3 +54,54 @@ def test_a_key_that_spent_earlier_this_month_is_idle(stand) -> None:
     account.spend(busy, 0, byok=1)
     account.deviations.last_used_at_frozen = False
     assert [key["name"] for key in stand.document("keys", "--idle", "7d")["keys"]] == ["idle"]
+
+
+def refusal(stand, command):
+    result = stand.call("keys", *command.split())
+    assert result.exit_code == 2, result.output
+    return result.stderr
+
+
+def test_a_targets_name_gets_the_command_for_targets_and_no_similar_key(stand):
+    similar = make_key(stand, "billing-api2")[:12]
+    for command, advice in {
+        "disable billing-api": "`rotator rotate billing-api`",
+        "enable billing-api": "`rotator status billing-api`",
+        "limit billing-api 5": "`rotator add --name billing-api --limit AMOUNT`",
+        "limit --default 5/month --except billing-api": "needs no exception",
+    }.items():
+        text = refusal(stand, command)
+        assert "billing-api is a target" in text
+        assert advice in text
+        assert similar not in text
+
+
+def test_a_customers_name_gets_the_command_for_customers_and_no_similar_key(stand):
+    stand.write(more=GROUP)
+    stand.call("customer", "add", "acme")
+    similar = make_key(stand, "acme2")[:12]
+    for command, advice in {
+        "disable acme": "`rotator customer suspend customers/acme`",
+        "disable customers/acme": "`rotator customer suspend customers/acme`",
+        "enable acme": "`rotator customer resume customers/acme`",
+        "limit acme 5": "`rotator customer set customers/acme`",
+    }.items():
+        text = refusal(stand, command)
+        assert advice in text
+        assert similar not in text
+    assert similar in refusal(stand, "disable acme3")
+    assert "is a customer" not in refusal(stand, "disable partners/acme")
+
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, api="vault", status=403, count=None))
+    text = refusal(stand, "disable acme")
+    assert "may be a customer" in text
+    assert similar not in text
+
+
+def test_a_keys_exact_name_or_hash_prefix_counts_even_if_a_target_shares_it(stand):
+    key = make_key(stand, "billing-api")
+    stand.write(["billing-api", key[:8]])
+    assert key[:12] in refusal(stand, "disable billing-api")
+    assert stand.call("keys", "limit", "billing-api", "5").exit_code == 0
+    assert stand.call("keys", "disable", key[:8]).exit_code == 0
+    assert (stand.issued()[key]["limit"], stand.issued()[key]["disabled"]) == (5, True)
