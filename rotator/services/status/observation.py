@@ -91,7 +91,8 @@ def preview_targets(
     shared.read_new_secrets()
     if not names:
         shared.list_keys()
-    shared.look_up_keys(_resolve_for_preview)
+    # Without a listing, the planner compares limits only if it has seen every key of the target.
+    shared.look_up_keys(_resolve_for_preview, include_disabled=rotation is None)
     shared.look_up_attachments()
     shared.predict_next_attachments()
     shared.describe_empty_locations()
@@ -229,9 +230,16 @@ class _SharedObservation:
         for target in self._readable:
             target.observation.apply_listing(self._listing, fresh=True)
 
-    def look_up_keys(self, resolve: Callable[[Context, Observation], None]) -> None:
+    def look_up_keys(
+        self, resolve: Callable[[Context, Observation], None], *, include_disabled: bool = False
+    ) -> None:
         """Look up the named targets' keys, and let `resolve` fetch what each plan still needs."""
-        look_up = partial(self._look_up_keys, resolve=resolve, blocking=self._find_blocking())
+        look_up = partial(
+            self._look_up_keys,
+            resolve=resolve,
+            blocking=self._find_blocking(),
+            include_disabled=include_disabled,
+        )
         map_in_threads(self._config.daemon.workers, look_up, self._readable)
 
     def _look_up_keys(
@@ -239,6 +247,8 @@ class _SharedObservation:
         target: _ObservedTarget,
         resolve: Callable[[Context, Observation], None],
         blocking: tuple[str, ...],
+        *,
+        include_disabled: bool,
     ) -> None:
         observation = target.observation
         observation.snapshot = replace(
@@ -246,7 +256,7 @@ class _SharedObservation:
         )
         try:
             if target.name in self._names:
-                _look_up_enabled_keys(self._context, observation)
+                _look_up_tracked_keys(self._context, observation, include_disabled=include_disabled)
             if not self._lookup_errors:
                 resolve(self._context, observation)
         except ServiceError as error:
@@ -400,11 +410,13 @@ def _resolve_without_values(context: Context, observation: Observation) -> None:
         satisfy_needs(context, observation, (NeedKeyLookup(served.hash),))
 
 
-def _look_up_enabled_keys(context: Context, observation: Observation) -> None:
-    """Look up the served key, and the retiring keys that rotator has not disabled yet."""
+def _look_up_tracked_keys(
+    context: Context, observation: Observation, *, include_disabled: bool
+) -> None:
+    """Look up the served key and the retiring keys, optionally with those that rotator disabled."""
     if (ledger := observation.snapshot.observed_ledger.ledger) is not None:
-        enabled_old_keys = (key for key in ledger.retiring if key.disabled_at is None)
-        keys = (key for key in (ledger.served, *enabled_old_keys) if key is not None)
+        old_keys = (key for key in ledger.retiring if include_disabled or key.disabled_at is None)
+        keys = (key for key in (ledger.served, *old_keys) if key is not None)
         satisfy_needs(context, observation, tuple(NeedKeyLookup(key.hash) for key in keys))
 
 
