@@ -77,15 +77,18 @@ class AuditRecorder:
             raise
         self._has_last_write_failed = self._do_checks_miss_failure = False
         self.failing = None
-        if event.phase is Phase.OUTCOME and not event.op.endswith(f"/{GRACE_STEP}"):
+        if event.phase is Phase.OUTCOME:
             self._record_outcome(event)
         return head
 
     def _record_outcome(self, event: Event) -> None:
         """Add an outcome event to the recent events, and update the counters."""
+        is_grace = event.op.endswith(f"/{GRACE_STEP}")
         with self._lock:
-            if not _is_bookkeeping(event):
+            if is_grace or not _is_bookkeeping(event):
                 self.events.appendleft(RecordedEvent(self._clock.now(), event))
+            if is_grace:  # It names the replaced key, but its write has been counted already.
+                return
             if isinstance(event, Resync):
                 self.resync = event
             if event.is_step and event.result is not None:

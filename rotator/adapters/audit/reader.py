@@ -43,6 +43,12 @@ _TIMESTAMP_SLICE = slice(7, 34)
 _LINE_ENDS = (b"}\n", b"}\r\n")
 _INTENT_MARKER = b'"phase":"intent"'
 _LEDGER_CHANGE_MARKER = b'"event":"ledger.change"'
+_REQUEST_MARKERS = (
+    b'"detail":"--all"',
+    b'"mode":"rotate"',
+    b'"mode":"rollback"',
+    b'"event":"process.stop"',
+)
 _SUCCESS_MARKER = b'"result":"done","error":null}'
 
 _VERIFY_HINT = "run `rotator audit verify` on it"
@@ -81,18 +87,20 @@ class AuditHistory:
         A read error or a damaged line is not raised, but added to `unreadable_files`.
 
         Args:
-            targets: select the events of these targets, and the commands for all targets.
-            changes: the successful ledger changes to include. The rest are left out, because they
-                are numerous. Failed ledger changes are always included.
+            targets: select the events of these targets, and those that show who requested a change.
+            changes: the first words of the successful ledger changes to include. The rest are left
+                out, because they are numerous. Failed ledger changes are always included.
             max_bytes: read only this much from the end of the audit trail, and no compressed file.
             keys: also select the events of the keys with these hashes. If both `targets` and `keys`
                 are empty, all events are selected.
         """
         selectors = [b'"target":' + dump_canonical_json(target) for target in targets]
         if targets:
-            selectors.append(b'"detail":"--all"')
+            selectors += _REQUEST_MARKERS
         selectors += [b'"key_hash":' + dump_canonical_json(key_hash) for key_hash in keys]
-        change_selectors = [b'"change":' + dump_canonical_json(change) for change in changes]
+        change_selectors = [
+            f'"change":"{change}{end}'.encode() for change in changes for end in '" '
+        ]
 
         def is_wanted(line: bytes) -> bool:
             if _INTENT_MARKER in line or line[_TIMESTAMP_SLICE] < self.since:

@@ -61,6 +61,7 @@ class HistoryEntry:
         by: the operator who requested the change.
         requested_reasons: for a command that asks for a replacement, the reasons that it can have.
         started_at: when an operation from the audit trail began.
+        stopped_at: when a request's command exited, if the audit trail shows that for certain.
         times: how often the event happened in a row.
         until: the time of the last repetition, if there was one.
         last_used_at: the latest known use of an old key.
@@ -76,6 +77,7 @@ class HistoryEntry:
     by: str | None = None
     requested_reasons: frozenset[str] = frozenset()
     started_at: datetime | None = None
+    stopped_at: datetime | None = None
     times: int = 1
     until: datetime | None = None
     last_used_at: datetime | None = None

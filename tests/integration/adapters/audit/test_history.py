@@ -23,6 +23,8 @@ from rotator.events import (
     OperatorCommand,
     Phase,
     ProcessReload,
+    ProcessStart,
+    ProcessStop,
     Result,
     SecretPublish,
     SecretWithdraw,
@@ -372,3 +374,41 @@ def test_the_work_after_a_mass_failure_is_linear():
         return Name.lookups
 
     assert count_lookups(200) <= 10 * count_lookups(20)
+
+
+def process(holder, mode="rotate"):
+    start = ProcessStart(
+        op=f"{holder}/start", version="1", holder=holder, mode=mode, config_sha256="", **DONE
+    )
+    return {f"{holder}(": [start], f"){holder}": [ProcessStop(op="s/stop", holder=holder, **DONE)]}
+
+
+STEPS = {
+    **process("ana"),
+    **process("ben"),
+    **process("cron", "run --once"),
+    "asks": [command("rotate")],
+    "fails": [failed("f1", reason="requested")],
+    "rotates": rotation("a1", reason="requested"),
+    "SIGUSR1": [replace(command("rotate", "--all"), target=None, by="SIGUSR1")],
+    "fulfilled": rotation("a0", OLD, reason="requested"),
+}
+
+
+@pytest.mark.parametrize(
+    ("trail", "by"),
+    [
+        ("ana( asks fails rotates )ana", "ana@ops-1"),
+        ("ben( )ben cron( ana( asks fails )cron rotates )ana", "ana@ops-1"),
+        ("SIGUSR1 fulfilled ana( asks fails rotates )ana", "ana@ops-1"),
+        ("ana( asks fails )ana rotates", None),
+        ("ana( asks fails rotates", None),
+        ("asks fails rotates )ana", None),
+        ("ben( ana( asks fails rotates )ana )ben", None),
+        ("fulfilled SIGUSR1 ana( asks fails rotates )ana", None),
+        ("ana( asks fails SIGUSR1 rotates )ana", None),
+    ],
+)
+def test_after_a_failure_only_a_command_that_still_ran_without_a_rival_is_named(trail, by):
+    events = [event for step in trail.split() for event in STEPS[step]]
+    assert history_entries(*events)[-1].by == by

@@ -263,3 +263,24 @@ def test_a_request_during_anothers_rotation_is_not_credited_with_it(stand):
     entries = stand.document("history", "billing-api")["entries"]
     assert sum(entry["sentence"].endswith("asked for a new key") for entry in entries) == 2
     assert entries[-1]["sentence"].startswith("replaced on request")
+
+
+@pytest.mark.usefixtures("instant_sleep")
+def test_a_command_that_retried_is_credited_with_its_rotation(stand):
+    stand.call("run", "--once")
+    limited = Fault(kind=FaultKind.RATE_LIMIT, api="openrouter", method="POST", count=1)
+    stand.sandbox.faults.add(limited)
+    assert stand.call("rotate", "billing-api").exit_code == 0
+    for names in ((), ("billing-api",)):
+        failure, replacement = stand.document("history", *names)["entries"][-2:]
+        assert failure["what"] == "failed"
+        assert replacement["sentence"].startswith(f"replaced by {replacement['by']}:")
+
+
+def test_the_trail_alone_shows_which_key_its_first_rotation_replaced(stand):
+    stand.put(stand.make_key())
+    old = stand.served()
+    stand.call("rotate", "billing-api")
+    del stand.sandbox.vault.secrets["rotator/targets/billing-api"]
+    sentence = stand.document("history", "billing-api")["entries"][-1]["sentence"]
+    assert re.fullmatch(f"replaced by .+: {old[:12]} -> {stand.served()[:12]}", sentence)
