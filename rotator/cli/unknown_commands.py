@@ -43,8 +43,20 @@ _ADVICE = {
         "install daemon start serve": _SCHEDULE,
         "stop": _STOP,
         "renew": "to replace a key now, run `rotator rotate NAME`",
+        "usage": "`rotator spend` reports the spending, and `rotator --help` lists the commands",
+        "log logs": (
+            "`rotator history` shows past events. The daemon logs to standard error: with "
+            "systemd, run `journalctl -u rotator`"
+        ),
+        "validate": "to check the configuration, run `rotator check`",
+        "limit": (
+            "run `rotator add --name NAME --limit AMOUNT` to limit a target, `rotator customer set` "
+            "to limit a customer, or `rotator keys limit` to limit any other key"
+        ),
     },
+    "audit": {"show list log": "`rotator history` shows the events of the audit trail"},
     "customer": {
+        "create new": "did you mean `rotator customer add`?",
         "get show": "to see one customer, run `rotator status NAME`",
         "remove rm delete revoke": (
             "to revoke the keys of a customer who has left, run `rotator customer end NAME`"

@@ -236,13 +236,17 @@ def _describe_bookkeeping(target: ReconciledTarget) -> str:
     return "updated its records"
 
 
-def _describe_failure(target: ReconciledTarget) -> str:
-    """Return a target's failure. During a backoff it is dated, because its cause may be fixed."""
+def _describe_failure(target: ReconciledTarget, done: str) -> str:
+    """Return a target's state, what was `done`, and the failure.
+
+    During a backoff, the failure is dated, because its cause may be fixed.
+    """
     status = target.status
     now = status.observed_at
     if not target.awaits_retry or status.failure is None or now is None:
-        return target.failure_message
-    text = f"failing {format_failure(status, status.failure, now, has_just_run=True)}"
+        return f"{status.state}, {done}: {target.failure_message}"
+    summary = done if status.state is TargetState.FAILING else f"{status.state}, {done}"
+    text = f"{summary}; failing {format_failure(status, status.failure, now, has_just_run=True)}"
     blocker = status.rotation_blocker
     is_due = status.next_due is not None and status.next_due <= now
     # After another failure, such as a hook's, that command would replace a key needlessly.
@@ -254,12 +258,11 @@ def _describe_failure(target: ReconciledTarget) -> str:
 def _format_target(target: ReconciledTarget) -> Iterator[str]:
     """Yield what the run did to a target and, after a failure, which old keys still work."""
     fallback = _describe_bookkeeping(target) if target.actions else "nothing done"
-    done = summarize_actions(target.actions, is_first_key=target.created_first_key)
-    summary = f"{target.name}: {target.status.state}, {done or fallback}"
+    done = summarize_actions(target.actions, is_first_key=target.created_first_key) or fallback
     if target.failure is None:
-        yield summary
+        yield f"{target.name}: {target.status.state}, {done}"
         return
-    yield f"{summary}: {_describe_failure(target)}"
+    yield f"{target.name}: {_describe_failure(target, done)}"
     unpublished = {entry.key.hash for entry in target.status.retiring if entry.key.never_served}
     for key_hash in target.overdue_keys:
         kind = "unpublished" if key_hash in unpublished else "old"

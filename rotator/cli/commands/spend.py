@@ -349,6 +349,17 @@ def _format_total(amount: float, rows: list[SpendRow], report: SpendReport) -> s
     return f"{at_least}{format_money(amount)}{' so far' if report.end is None else ''}"
 
 
+def _describe_other_keys(report: SpendReport) -> str:
+    """Return the other keys' spending, and how to list them unless their rows account for it."""
+    amount = format_money(report.other_keys.credits)
+    sentence = f"Other keys of the account spent {amount}."
+    listed = report.unmanaged_keys
+    if listed and format_money(sum(row.spent.credits for row in listed)) == amount:
+        return sentence
+    hint = "Add `--by key` to list them." if report.is_itemized else _ONE_SUM
+    return f"{sentence} {hint}"
+
+
 def _print_summary(report: SpendReport, by: Grouping, *, include_other_keys: bool) -> None:
     """Print the total, and notes on other keys, shared keys and the limit."""
     rows = report.rows
@@ -362,9 +373,7 @@ def _print_summary(report: SpendReport, by: Grouping, *, include_other_keys: boo
     echo(f"{report.period}: {subject} spent {total}.")
     if include_other_keys and report.other_keys.credits:
         if by != "key":
-            hint = "Add `--by key` to list them." if report.is_itemized else _ONE_SUM
-            amount = format_money(report.other_keys.credits)
-            echo(f"Other keys of the account spent {amount}. {hint}")
+            echo(_describe_other_keys(report))
         echo(_LISTED_ONLY)
     names_by_key_owner: dict[str, list[str]] = {}
     for row in sorted(rows, key=lambda row: row.name):

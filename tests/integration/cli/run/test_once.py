@@ -223,6 +223,7 @@ def test_a_run_during_a_backoff_dates_the_failure_and_names_the_retry(stand, has
     stand.sandbox.account.read_only = False
     result = stand.call("run", "--once")
     assert result.exit_code == 1
+    assert result.stdout.startswith("billing-api: nothing done; failing since")
     assert re.search("failing since .* Next retry in .*`rotator rotate billing-api`", result.stdout)
     assert stand.call("rotate", "billing-api").exit_code == 0
 
@@ -242,7 +243,7 @@ def test_a_run_suggests_no_retry_that_a_hold_prevents(stand, monkeypatch):
     stand.call("hold", "billing-api", "--why", "migration")
     shift_system_clock(timedelta(minutes=2), monkeypatch.setattr)
     output = stand.call("run", "--once").stdout
-    assert re.search("failing since .* The retry is postponed", output)
+    assert re.search("; failing since .* The retry is postponed", output)
     assert "rotator rotate" not in output
 
 

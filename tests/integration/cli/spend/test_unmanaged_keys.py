@@ -86,3 +86,14 @@ def test_a_limit_that_is_given_as_an_option_gets_the_right_form(stand) -> None:
     result = stand.call("keys", "limit", "notebook", "--limit", "50")
     assert result.exit_code == 2
     assert "`rotator keys limit KEY 50/month`" in result.stderr
+
+
+def test_only_a_report_without_the_unmanaged_keys_advises_how_to_list_them(account) -> None:
+    assert "--by key" in account.call("spend").stdout
+    monitor_unmanaged_keys(account)
+    text = account.call("spend").stdout
+    assert "Other keys of the account spent $396.\n" in text
+    assert "--by key" not in text
+    other = make_key(account, f"rotator/other/{'a' * 16}/shop/{'b' * 16}")
+    account.sandbox.account.spend(other, 1)
+    assert "--by key" in account.call("spend").stdout, "another installation's key has no row"
