@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from heapq import nlargest
@@ -79,8 +79,12 @@ class SpendingPanel:
     unusual: str
 
 
-def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
-    """Build the spending panel, or return None if it would be empty."""
+def build_spending_panel(state: DaemonState, with_outage: Container[str]) -> SpendingPanel | None:
+    """Build the spending panel, or return None if it would be empty.
+
+    Args:
+        with_outage: the names of the targets that have an outage.
+    """
     account = state.account_spending
     spenders = [
         Spender(name, usage, account.today_by_target.get(name, 0.0) if account else None)
@@ -106,7 +110,9 @@ def build_spending_panel(state: DaemonState) -> SpendingPanel | None:
         if problem.kind is ProblemKind.UNUSUAL_SPENDING
     }
     rows = [
-        _build_spender_row(spender, is_unusual=(spender.key_hash or spender.name) in unusual)
+        _build_spender_row(
+            spender, with_outage, is_unusual=(spender.key_hash or spender.name) in unusual
+        )
         for spender in _select_largest(spenders)
     ]
     names = format_names(unusual.values())
@@ -236,12 +242,16 @@ def _format_count(spenders: Sequence[Spender]) -> str:
     return " and ".join(parts)
 
 
-def _build_spender_row(spender: Spender, *, is_unusual: bool) -> SpenderRow:
+def _build_spender_row(
+    spender: Spender, with_outage: Container[str], *, is_unusual: bool
+) -> SpenderRow:
     """Return one row. Its severity and bar width show how much of the limit is spent."""
     usage = spender.budget
+    # A spent limit is routine for a customer, and for a target that `notify_at` exempts.
+    is_routine = spender.key_hash is None and spender.name not in with_outage
     severity = (
         Severity.ERROR
-        if usage.spent_fraction >= 1
+        if usage.spent_fraction >= 1 and not is_routine
         else Severity.WARNING
         if usage.spent_fraction >= _NEAR_LIMIT_FRACTION
         else Severity.OK

@@ -1,0 +1,141 @@
+"""The status page during an application's outage, and while the store is unavailable."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from rotator.core.model.actions import Finding
+from rotator.core.planner.outages import OutageKind, TargetOutage
+from rotator.core.reasons import Reason
+from rotator.core.spending.thresholds import BudgetUsage
+from rotator.daemon.controller.state import Outage
+from rotator.web.app import WebRequest
+from tests.support.fakes.clock import FakeClock
+from tests.support.samples.builders import HOUR, NOW
+from tests.support.samples.fleets import (
+    Sample,
+    add_unhealthy_target,
+    app,
+    digest,
+    fleet,
+    healthy_snapshot,
+    name_of,
+    with_customers,
+)
+from tests.unit.web.html import Page
+
+AT_LIMIT = (Finding(Reason.OVER_LIMIT),)
+SPENT = (TargetOutage(OutageKind.LIMIT_SPENT, Reason.LIMIT_SPENT),)
+LOST = (TargetOutage(OutageKind.OLD_KEY_INVALID, Reason.GONE, "Restart.", digest("shop before")),)
+SEALED = Outage(NOW, "vault: sealed")
+USAGE = BudgetUsage(15, 15, 15, "monthly")
+
+
+def with_status(sample, name="shop", **changes):
+    """Add a target with an old key in its grace period, and change its report's cached status."""
+    sample.add(healthy_snapshot(0, age=6 * HOUR, name=name))
+    report = sample.reports[name]
+    vars(report)["status"] = replace(report.status, **changes)
+    return sample
+
+
+def render(sample, query="", **state):
+    response = app(sample, FakeClock(NOW), **state).respond(
+        WebRequest("GET", "/", query, "localhost")
+    )
+    page = Page(response.body.decode())
+    assert page.errors == []
+    return page
+
+
+def texts(page, tag, name=""):
+    return [element.text for element in page.all(tag, name)]
+
+
+def bars(page):
+    return {name for bar in page.all("rect") for name in bar.classes} - {"track"}
+
+
+@pytest.mark.parametrize(
+    ("status", "title"),
+    [
+        ({"outages": LOST}, "outage shop"),
+        ({"outages": SPENT, "findings": AT_LIMIT}, "outage over_limit shop"),
+    ],
+)
+def test_an_outage_is_red_and_comes_first(status, title):
+    sample = with_status(fleet(1), **status)
+    page = render(sample)
+    assert page.one("h1").text == "The requests of shop are probably rejected"
+    assert page.one("article", "bad").text.startswith(title)
+    assert page.one("rect", "bad").attributes["width"] == "50.0%"
+    assert texts(page, "a", "chip") == ["1 outage", "1 ok"]
+    assert texts(render(sample, "state=outage"), "span", "name") == ["shop"]
+    assert texts(render(sample, "state=ok"), "span", "name") == [name_of(0)]
+
+    add_unhealthy_target(sample, 1)
+    page = render(sample)
+    assert page.one("h1").text == "2 of 3 targets need attention"
+    assert texts(page, "h3") == [title, f"failing {name_of(1)}"]
+
+
+def test_an_outage_is_found_by_its_state_and_by_its_cause():
+    sample = with_status(fleet(3, bad=3), outages=SPENT, findings=AT_LIMIT)
+    assert "limit_spent" in render(sample).one("ul", "causes").text
+    for query in ("state=over_limit", "why=limit_spent"):
+        assert texts(render(sample, query), "span", "name") == ["shop"]
+
+
+def test_only_the_rejected_key_has_grey_bars():
+    spent = with_status(Sample(), outages=SPENT, findings=AT_LIMIT)
+    page = render(spent, budget_usage={"shop": USAGE})
+    assert bars(page) == {"bad", "rejected", "before", "grace"}
+    assert "rejected now" in page.one("svg", "life").text
+    page = render(with_status(Sample(), outages=LOST))
+    assert bars(page) == {"bad", "served", "ahead", "rejected"}
+    assert "grace" not in page.one("svg", "life").text
+
+
+@pytest.mark.parametrize(
+    ("name", "reason"),
+    [
+        ("customers/acme", Reason.SUSPENDED),
+        ("customers/acme", Reason.OVER_LIMIT),
+        ("staging", Reason.OVER_LIMIT),
+    ],
+)
+def test_a_stop_that_is_no_outage_turns_nothing_red(name, reason):
+    page = render(
+        with_status(Sample(), name, findings=(Finding(reason),)), budget_usage={name: USAGE}
+    )
+    assert not [element for element in page.elements if "bad" in element.classes]
+    assert bars(page).isdisjoint({"served", "ahead", "late", "stuck"})
+
+
+def test_the_stores_banner_replaces_only_the_targets_that_are_unreachable():
+    sample = with_customers(Sample(), 4, bad=4)
+    add_unhealthy_target(sample, 3)
+    assert len(render(sample).all("article")) == 5
+    page = render(sample, outage=SEALED)
+    assert page.one("h1").text == "Vault is unavailable"
+    assert page.all("article") == page.all("p", "empty") == []
+    assert len(render(sample, "state=unreachable", outage=SEALED).all("article")) == 5
+
+    add_unhealthy_target(sample, 2)
+    page = render(sample, outage=SEALED)
+    assert page.one("h1").text == "1 of 2 targets needs attention"
+    assert name_of(2) in page.one("article").text
+
+
+def test_the_legend_follows_the_tables_and_needs_a_timeline():
+    source = render(with_customers(fleet(3, bad=1), 1)).source
+    assert source.index('class="legend"') > source.rindex('class="timeline"')
+    assert render(with_customers(fleet(1), 1, bad=1), "q=customers").all("div", "legend") == []
+
+
+def test_the_events_say_that_they_omit_commands():
+    events = render(fleet(1)).all("section")[-1].text
+    assert "Only this daemon" in events
+    assert "rotator history" in events
