@@ -49,11 +49,11 @@ def build_fleet_with_problem() -> Sample:
 
 
 def write_screenshots(directory: Path) -> None:
-    """Write the screenshots. Each ends below a whole row or card."""
+    """Write the screenshots. Each ends below a whole row, card or legend."""
     healthy = build_healthy_fleet()
     with_problem = build_fleet_with_problem()
     pictures = (
-        ("page-rotations", healthy, "desktop", "light", ".rows"),
+        ("page-rotations", healthy, "desktop", "light", ".legend"),
         ("page-desktop", healthy, "desktop", "light", ".spenders"),
         ("page-dark", with_problem, "desktop", "dark", ".spenders"),
         ("page-phone", Sample(), "phone", "light", ".spender >> nth=2"),
@@ -71,7 +71,7 @@ def write_screenshots(directory: Path) -> None:
                 box = visit.page.locator(last_element).bounding_box()
                 size = {
                     **visit.page.viewport_size,
-                    "height": box["y"] + box["height"] + (16 if last_element == ".rows" else 1),
+                    "height": box["y"] + box["height"] + (16 if last_element == ".legend" else 1),
                 }
                 path = directory / f"{name}.png"
                 visit.page.screenshot(path=path, full_page=True, clip={"x": 0, "y": 0, **size})
