@@ -412,3 +412,10 @@ STEPS = {
 def test_after_a_failure_only_a_command_that_still_ran_without_a_rival_is_named(trail, by):
     events = [event for step in trail.split() for event in STEPS[step]]
     assert history_entries(*events)[-1].by == by
+
+
+@pytest.mark.parametrize(("reason", "old_key"), [("requested", OLD), ("first_key", None)])
+def test_a_grace_period_names_the_replaced_key_unless_the_field_was_empty(reason, old_key):
+    events = rotation("a1", reason=reason)
+    grace = replace(events[-1], op="a1/grace", change="grace until 2030", key_hash=OLD)
+    assert history_entries(*events, grace)[-1].old_key == old_key
