@@ -1,10 +1,11 @@
 """What the recovery of an interrupted rotation tells the operator."""
 
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.request import OperatorRequest
+from rotator.core.model.request import OperatorRequest, RollbackSelection
 from tests.support.engine.harness import EngineHarness, target
 from tests.support.fakes.faults import Kind, nth
 
@@ -21,6 +22,16 @@ HOUR = timedelta(hours=1)
             OperatorRequest(deliver=True),
             1,
             id="by deliver",
+        ),
+        pytest.param(
+            OperatorRequest(), "openrouter.create", OperatorRequest(adopt=True), 1, id="by adopt"
+        ),
+        pytest.param(
+            OperatorRequest(),
+            "openrouter.create",
+            OperatorRequest(rollback=RollbackSelection()),
+            1,
+            id="by rollback",
         ),
         pytest.param(OperatorRequest(), "vault.write", None, 0, id="published"),
         pytest.param(OperatorRequest(), "openrouter.create", OperatorRequest(), 0, id="repeated"),
@@ -43,3 +54,15 @@ def test_recovery_warns_only_if_it_drops_a_requested_rotation(
     engine.run()
     assert caplog.text.count(f"`rotator rotate {target().name}`") == warnings
     assert (engine.served_hash() == old) is bool(warnings)
+
+
+def test_recovery_advises_no_rotation_of_a_removed_target(caplog):
+    engine = EngineHarness()
+    engine.run()
+    engine.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
+    engine.run(request=OperatorRequest())
+    assert engine.faults.hit
+    engine.clock.advance(HOUR)
+    engine.targets = (replace(target(), is_configured=False),)
+    assert engine.run().ledger.claim is None
+    assert "rotator rotate" not in caplog.text
