@@ -6,7 +6,7 @@ import shlex
 
 from rotator.core.formatting import format_configured_limit, short_hash
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Ledger, ServedKey
+from rotator.core.ledger.model import Ledger, RetiringKey, ServedKey
 from rotator.core.model.actions import (
     Finding,
     Plan,
@@ -19,7 +19,10 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.exemptions import EndExemptions
 from rotator.core.spending.restored_limit import check_restored_limit
-from rotator.core.target import AccessState, HookEvent
+from rotator.core.target import AccessState, HookEvent, Target
+
+_RECURRING_REMOVALS = 3
+"""Not two, because an operator who restores the lost fields often removes the key a second time."""
 
 
 def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
@@ -100,14 +103,23 @@ def _check_missing_key(snapshot: Snapshot) -> Finding | None:
             f"`rotator deliver {snapshot.target.name}` afterwards. {restart_advice}"
         )
     advice = snapshot.settings.store_kind.undelete_advice
-    if version and not snapshot.secret.live and advice:
+    removed = _find_removed_key(snapshot.observed_ledger.ledger)
+    if removed is not None and _count_removed_keys(snapshot.ledger) >= _RECURRING_REMOVALS:
+        # A version or a count would change `Incident.alert_name`, and notify at every removal.
+        detail = (
+            f"The key keeps being removed from {secret}. rotator creates a new key each time, and "
+            "a resetting limit that was set in OpenRouter's console starts again with each key. If "
+            "a deployment writes the whole secret, use a separate secret for the key. Restore any "
+            f"other fields that are missing. {restart_advice}"
+        )
+    elif version and not snapshot.secret.live and advice:
         steps = advice.format(version=version, path=shlex.quote(secret.path))
         detail = (
             f"Version {version} of {secret.path} was deleted, so rotator has written a version with "
             "only a new key. Any other fields are missing. Restore them before you restart an "
             f"application: {steps}. {restart_advice}"
         )
-    elif _was_key_removed(snapshot.observed_ledger.ledger):
+    elif removed is not None:
         detail = (
             f"The key was removed from {secret}, so rotator has created a new key. Any other "
             f"fields may be missing too. To restore them, {_advise_restoration(snapshot)}. "
@@ -115,7 +127,30 @@ def _check_missing_key(snapshot: Snapshot) -> Finding | None:
         )
     else:
         return None
+    if removed is not None and _was_disabled_by_operator(snapshot, removed):
+        detail += f" {_describe_ended_stop(snapshot.target)}"
     return Finding(Reason.WITHDRAWN, detail)
+
+
+def _count_removed_keys(ledger: Ledger) -> int:
+    """Return how many keys were removed from the secret, and await their disabling."""
+    return sum(key.why is Reason.WITHDRAWN and key.is_awaiting_disable for key in ledger.retiring)
+
+
+def _was_disabled_by_operator(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    key = snapshot.find_key(entry.hash)
+    return key is not None and key.disabled and not entry.has_removal_claim
+
+
+def _describe_ended_stop(target: Target) -> str:
+    """Return that a disabled key's replacement can spend, and how to stop it despite removals."""
+    step = f"run `rotator hold {target.name} --why REASON`, and then disable the new key"
+    if target.is_customer:
+        step = f"run `rotator customer suspend {target.name}`"
+    return (
+        "The removed key was disabled, but the new key works, so that stop has ended. "
+        f"To stop the spending again, {step}."
+    )
 
 
 def _advise_restoration(snapshot: Snapshot) -> str:
@@ -136,9 +171,9 @@ def _has_failed_unexpectedly(snapshot: Snapshot, reason: Reason) -> bool:
     return is_invalid and not snapshot.serves_removed_key()
 
 
-def _was_key_removed(ledger: Ledger | None) -> bool:
-    """Return whether another writer removed the served key. Only that sets `Ledger.vacant`."""
+def _find_removed_key(ledger: Ledger | None) -> RetiringKey | None:
+    """Return the served key that another writer removed, or None. Only that sets `Ledger.vacant`."""
     if ledger is None or ledger.vacant is None:
-        return False
+        return None
     last_retired = ledger.find_last_retired_key()
-    return last_retired is not None and last_retired.why is Reason.WITHDRAWN
+    return last_retired if last_retired and last_retired.why is Reason.WITHDRAWN else None

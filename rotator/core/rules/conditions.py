@@ -28,6 +28,9 @@ from rotator.core.rules.attachment_inheritance import (
 from rotator.core.rules.desired_state import is_compromised
 from rotator.core.target import AccessState, Target
 
+_SEPARATE_SECRET_ADVICE = "If it can only write whole secrets, use a separate secret for the key."  # noqa: S105
+"""If such a writer only omitted the key's field, it would remove the key at every run."""
+
 _RENEWAL_MARGIN = timedelta(days=1)
 """How long before the served key's expiry a hold must end, so that a daily run can renew the key."""
 
@@ -150,7 +153,8 @@ def check_field_contested(snapshot: Snapshot) -> Finding | None:
     target = snapshot.target
     detail = (
         f"The writer is often Terraform or a deployment pipeline. Stop it from writing `{target.secret}`, "
-        f"then run `rotator release {target.name}` and `rotator rotate {target.name}`."
+        f"then run `rotator release {target.name}` and `rotator rotate {target.name}`. "
+        f"{_SEPARATE_SECRET_ADVICE}"
     )
     return Finding(Reason.CONTESTED, detail)
 
@@ -161,7 +165,8 @@ def check_request_undone(snapshot: Snapshot) -> Finding | None:
         return None
     target = snapshot.target
     advice = f"Stop it from writing `{target.secret}`, repeat this command, and check `rotator status {target.name}`."
-    return Finding(Reason.CONTESTED, f"The writer has just undone two rotations. {advice}")
+    detail = f"The writer has just undone two rotations. {advice} {_SEPARATE_SECRET_ADVICE}"
+    return Finding(Reason.CONTESTED, detail)
 
 
 def check_access_expired(ledger: Ledger, target: Target, earliest_now: datetime) -> Finding | None:

@@ -402,9 +402,9 @@ def test_a_known_key_put_back_a_second_time_within_one_period_is_served_but_cont
     later = NOW + 300 * DAY
     next_plan = plan(snapshot(held, secret=observed_secret(4, B), vault_now=later), later)
     assert not isinstance(next_plan.action, RotateKey)
-    assert [finding.reason for finding in next_plan.findings if finding.attention] == [
-        Reason.CONTESTED
-    ]
+    (finding,) = [finding for finding in next_plan.findings if finding.attention]
+    assert finding.reason is Reason.CONTESTED
+    assert "use a separate secret for the key" in finding.detail
 
 
 def test_another_key_put_back_a_period_later_is_not_contested() -> None:

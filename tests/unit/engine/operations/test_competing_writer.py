@@ -87,6 +87,7 @@ def test_an_emergency_gives_up_after_two_keys_and_blames_the_writer(command, bef
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.CONTESTED)
     assert outcome.new is None
     assert "Stop it from writing" in outcome.detail
+    assert "use a separate secret for the key" in outcome.detail
     race.put_backs = 0
     assert command(race).verdict is ResultCode.ROTATED
     assert not race.account.accepts(race.leaked)

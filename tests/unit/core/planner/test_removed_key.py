@@ -1,0 +1,70 @@
+"""What the incident about a removed key says about earlier removals, and about a stop."""
+
+from dataclasses import replace
+
+import pytest
+
+from rotator.core.model.snapshot import KeyLookupResult, ObservedValue
+from rotator.core.planner.incidents import find_incident
+from rotator.core.reasons import Reason
+from tests.support.samples.builders import (
+    DAY,
+    NOW,
+    A,
+    B,
+    C,
+    issued,
+    ledger,
+    observed_secret,
+    plan,
+    retiring,
+    snapshot,
+)
+
+
+def observe(*old_keys, key, vacant=4):
+    return snapshot(
+        ledger(served=None, vacant=vacant, retiring=old_keys),
+        secret=replace(observed_secret(4), value=ObservedValue(None)),
+        lookups={A: KeyLookupResult(key)},
+    )
+
+
+def describe(*old_keys, key, **options):
+    rotation = plan(observe(retiring(A, Reason.WITHDRAWN), key=issued()))
+    incident = find_incident(observe(*old_keys, key=key, **options), rotation)
+    return incident.detail if incident else ""
+
+
+@pytest.mark.parametrize(
+    ("why", "disabled_at", "vacant", "is_recurring"),
+    [
+        (Reason.WITHDRAWN, None, 4, True),
+        (Reason.WITHDRAWN, NOW, 4, False),
+        (Reason.SUPERSEDED, None, 4, False),
+        (Reason.WITHDRAWN, None, None, False),
+    ],
+)
+def test_a_removal_recurs_if_three_removed_keys_await_their_disabling(
+    why, disabled_at, vacant, is_recurring
+):
+    oldest = retiring(C, why, since=NOW - DAY, disabled_at=disabled_at)
+    removed = (retiring(key, Reason.WITHDRAWN, since=NOW) for key in (A, B))
+    detail = describe(*removed, oldest, key=issued(), vacant=vacant)
+    assert detail or vacant is None
+    assert ("keeps being removed" in detail) is is_recurring
+
+
+@pytest.mark.parametrize(
+    ("key", "by_rotator", "has_ended"),
+    [
+        (issued(disabled=True), False, True),
+        (issued(disabled=True), True, False),
+        (issued(), False, False),
+        (None, False, False),
+    ],
+)
+def test_a_removal_ends_a_stop_only_if_an_operator_disabled_the_key(key, by_rotator, has_ended):
+    detail = describe(retiring(A, Reason.WITHDRAWN, disable_claimed=by_rotator), key=key)
+    assert "The key was removed" in detail
+    assert ("`rotator hold billing --why REASON`" in detail) is has_ended
