@@ -384,6 +384,17 @@ def build_reload_alerts(
     return _report_fault(context, subject, name, text, "a reload was rejected")
 
 
+def build_lost_state_alerts(context: Context, warning: str | None) -> dict[str, AlertSet]:
+    """Return the alert about state that was lost under a daemon. `warning` is None if none was.
+
+    The subject names the process, so that no replica that has yet to notice resolves the alert.
+    """
+    subject = f"{GLOBAL_SUBJECT_PREFIX}state {context.identity.holder}"
+    if warning is None:
+        return {subject: AlertSet(context.clock.now())}
+    return _report_fault(context, subject, "lost", warning, "rotator has lost its state")
+
+
 def operator_action_alerts(context: Context, question: str) -> dict[str, AlertSet]:
     """Return the alert, by subject, for a question that an operator must answer."""
     text = f"No key is changed until you answer this: {question}"

@@ -8,6 +8,7 @@ from contextlib import suppress
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import Job, JobSet
 from rotator.engine.context import Context
+from rotator.engine.installation import is_installation_lost
 from rotator.engine.spend_monitor import poll_credit
 from rotator.engine.storage.liveness import mark_daemon_stopped, write_liveness
 from rotator.errors import OperatorActionRequiredError, ServiceError
@@ -53,13 +54,27 @@ class LivenessJob:
         elif state.may_act():
             self._write_record(context)
             with suppress(ServiceError, OperatorActionRequiredError):
-                # Called for its side effect: it recreates the installation document if Vault's
-                # `delete_version_after` has deleted it.
-                self._runtime.identity()
+                self._check_installation(context)
             try:
                 state.credit = poll_credit(context)
             except ServiceError as error:
                 _log.debug("failed to read the account's credits: %s", error)
+
+    def _check_installation(self, context: Context) -> None:
+        """Report a loss of the state. Work continues, because suspensions must not wait."""
+        state = self._state
+        if not is_installation_lost(context):
+            state.lost_state_warning = None
+            # Called for its side effect: it recreates the installation document if Vault's
+            # `delete_version_after` has deleted it.
+            self._runtime.identity()
+        elif state.lost_state_warning is None:
+            state.lost_state_warning = (
+                f"rotator on {context.identity.host} has lost its state at "
+                f"{state.config.backend.state}, and keeps changing keys without any holds that were "
+                "lost with it. Run `rotator adopt --all`, set those holds again, and restart the daemon"
+            )
+            _log.error("%s", state.lost_state_warning)
 
     def _write_record(self, context: Context) -> None:
         """Write the record, publish whether the store and audit trail work, and set the next run."""

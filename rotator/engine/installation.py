@@ -65,6 +65,24 @@ def read_installation(ledgers: LedgerStore) -> Installation | None:
     return _decode_installation(ledgers.read(INSTALLATION_DOCUMENT))
 
 
+def is_installation_lost(context: Context) -> bool:
+    """Return whether the document of a running process was deleted, or has another id by now.
+
+    A document that Vault's `delete_version_after` removed is not lost, because it can be recovered.
+
+    Raises:
+        RejectedError: the document is invalid, or has a newer schema.
+        ServiceError: the read failed.
+    """
+    record = context.ledgers.read(INSTALLATION_DOCUMENT)
+    stored = _decode_installation(record) if record.document is not None else None
+    if stored is None:
+        return not was_auto_deleted(record.created_time, record.deletion_time)
+    # Until rotator has created a key, any command replaces a lost id with a new one, without asking.
+    # A copy has its original's id after it was refreshed from the original.
+    return stored.id not in (context.identity.installation, context.identity.copied_from)
+
+
 def preview_installation(
     ledgers: LedgerStore, config: InstallationConfig
 ) -> tuple[Installation, str | None]:

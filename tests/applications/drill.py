@@ -250,6 +250,16 @@ class DaemonWithVault(Drill):
     def _path_of(self, name: str) -> str:
         return f"/v1/{self._prefix.replace('/', '/data/')}/{name}"
 
+    def delete_state(self, *documents: str, route: str = "metadata") -> None:
+        """Delete some of rotator's documents with all versions, or by the route `data` only the last."""
+        with closing(JsonClient(*self._vault)) as client:
+            for name in documents:
+                self._call_vault("GET", f"rotator/{name}")  # Vault also accepts a mistyped name.
+                client.call("DELETE", self._path_of(f"rotator/{name}").replace("data", route, 1))
+
+    def write_secret(self, name: str, fields: dict) -> None:
+        self._call_vault("POST", name, {"data": fields})
+
     def _call_vault(self, method: str, name: str, body: dict | None = None) -> dict:
         with closing(JsonClient(*self._vault)) as client:
             status, response = client.call(method, self._path_of(name), body)
@@ -264,7 +274,7 @@ class DaemonWithVault(Drill):
         return self._keys[version]
 
     def paste(self, name: str, key: str) -> None:
-        self._call_vault("POST", name, {"data": {FIELD: key}})
+        self.write_secret(name, {FIELD: key})
 
     def _add(self, name: str) -> None:
         self._configure(f'[[target]]\nname = "{name}"\nsecret = "{self._prefix}/{name}"')

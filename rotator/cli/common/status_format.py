@@ -62,7 +62,8 @@ def print_global_warnings(report: StatusReport) -> None:
     """Print problems that affect all targets, or that make the rest of the output unreliable."""
     if report.question is not None:
         echo(
-            f"No key will be changed until you resolve this: {report.question}.",
+            "No key will be changed, except by a daemon that was already running, until you "
+            f"resolve this: {report.question}.",
             color=FAILURE_COLOR,
         )
     problems = [problem for problem in report.problems if problem.key is None]

@@ -65,6 +65,8 @@ class DaemonState:
         startup_error: why the current startup step fails, or None (startup job).
         has_read_management_key: whether that key's source has been readable at least once (startup
             and management key jobs).
+        lost_state_warning: the message if the stored state was lost since the start, or None
+            (liveness job).
         outage: the current Vault outage, or None (`VaultOutageDetector`). No new work is scheduled
             during an outage.
         listing: the last key listing if any served key is invalid, otherwise None (listing job).
@@ -112,6 +114,7 @@ class DaemonState:
     context: Context | None = None
     startup_error: RotatorError | None = None
     has_read_management_key: bool = field(default=False, kw_only=True)
+    lost_state_warning: str | None = field(default=None, kw_only=True)
     outage: Outage | None = None
     listing: AccountListing | None = None
     budget_usage: Mapping[str, BudgetUsage] = field(default_factory=dict)
