@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
@@ -208,12 +208,14 @@ class AssumptionResult:
     Attributes:
         detail: what was observed, or why the check was skipped.
         error: an error or an interrupt prevented the check, so another run may complete it.
+        warning: a risk that the check has found without failing, with the next step, or "".
     """
 
     check: SelftestCheck
     verdict: SelftestVerdict
     detail: str
     error: bool = False
+    warning: str = field(default="", kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -164,6 +164,9 @@ def selftest(
         )
     else:
         _print_summary(report, options, verbose=verbose)
+    for check in report.results:
+        if check.warning:
+            warn(check.warning)
     if report.count(SelftestVerdict.FAIL) or not report.complete:
         return exit_codes.FAILURE
     return exit_codes.ATTENTION if report.leftover_keys else exit_codes.DONE

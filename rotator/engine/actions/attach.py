@@ -157,7 +157,7 @@ def _read_guardrail_policies(
     *,
     emergency: bool = False,
 ) -> PredecessorPolicies:
-    """Return the old key's policies and opt-outs, and warn if policies may not be read.
+    """Return the old key's policies and opt-outs, and warn if guardrails or policies are forbidden.
 
     Raises:
         ServiceError: see `read_predecessor_policies`.
@@ -165,7 +165,16 @@ def _read_guardrail_policies(
     policies = read_predecessor_policies(
         attempt.context, attempt.snapshot, old_key, listings, timeout, emergency=emergency
     )
-    if policies.only_policies_forbidden:
+    rejection = listings[AttachmentKind.GUARDRAIL].rejection
+    # Not for rotator's own keys, or an account without guardrails would be warned at every rotation.
+    if rejection is not None and rejection.status == 403 and not old_key.minted_by_us:
+        report_not_inherited(
+            attempt,
+            "The management key may not read guardrails. If the old key has a guardrail or a "
+            "policy, assign it to the new key in OpenRouter's console, and allow the management key "
+            "to read and write guardrails.",
+        )
+    elif policies.only_policies_forbidden:
         report_not_inherited(
             attempt,
             "The management key may not read guardrail policies, so the new key lacks any that "

@@ -8,6 +8,7 @@ rotator supports such an account.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from typing import TypeVar
@@ -156,10 +157,23 @@ class ReadRejectedError(Exception):
     """OpenRouter's response to a read would also fail in a rotation or in another command."""
 
 
+class _ForbiddenError(NotApplicableError):
+    """The management key lacks the permission for an optional read."""
+
+
 def check_guardrail_listing(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """Yield a passed result if the guardrails of all keys can be listed."""
+    """Yield a passed result if the guardrails of all keys can be listed. Warn after a 403."""
     kind = AttachmentKind.GUARDRAIL
-    _read(run, lambda reader: reader.attached(kind, run.workspace, _TIMEOUT_SECONDS))
+    try:
+        _read(run, lambda reader: reader.attached(kind, run.workspace, _TIMEOUT_SECONDS))
+    except _ForbiddenError as error:
+        warning = (
+            "the management key may not read guardrails, so a new key does not inherit the old key's "
+            "guardrail or policies. If you use any, allow it to read and write guardrails before "
+            "the next rotation"
+        )
+        yield replace(SelftestCheck.GUARDRAIL_LISTING.skipped(str(error)), warning=warning)
+        return
     yield SelftestCheck.GUARDRAIL_LISTING.passed("the keys' guardrails can be listed")
 
 
@@ -251,5 +265,7 @@ def _read(run: SelftestRun, read: Callable[[AccountReader], T], *, optional: boo
     if response.ok:
         return results[-1]
     if optional and response.documented_error and response.status in _UNAVAILABLE_STATUSES:
-        raise NotApplicableError(f"not available to this management key: {response.summary}")
+        is_forbidden = response.status == HTTPStatus.FORBIDDEN
+        error_type = _ForbiddenError if is_forbidden else NotApplicableError
+        raise error_type(f"not available to this management key: {response.summary}")
     raise ReadRejectedError(response.summary)

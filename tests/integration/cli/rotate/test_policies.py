@@ -9,8 +9,10 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import key_hash
+from tests.support.docs.markdown import part
+from tests.support.notifications import configure_lists
 from tests.support.scenarios.policies import EMERGENCY, TAGS, adopt, newest, output
-from tests.support.stand import Stand
+from tests.support.stand import CALM, Stand
 
 pytestmark = pytest.mark.slow
 
@@ -203,3 +205,44 @@ def test_a_rotation_says_so_if_it_may_read_guardrails_but_not_policies(stand):
     for printed in (output(stand, "rotate", "app"), output(stand, "check")):
         assert "may not read guardrail policies" in printed
         assert "for a personal account, there is nothing to do" in printed
+
+
+@pytest.mark.parametrize("command", [("rotate", "app"), EMERGENCY])
+@pytest.mark.parametrize("status", [403, 404])
+def test_forbidden_guardrails_are_a_warning_only_for_an_adopted_key(
+    stand, receiver, command, status
+):
+    adopt(stand)
+    notify = f"\n[notify]\n{configure_lists(stand.folder, to=receiver)}"
+    stand.path.write_text(stand.path.read_text() + notify)
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, path="*/guardrails*", status=status, count=None)
+    )
+    assert ("may not read guardrails" in output(stand, *command)) is (status == 403)
+    output(stand, "run", "--once")
+    assert receiver.messages == []
+    assert "may not read guardrails" not in output(stand, *command)
+
+
+@pytest.mark.organization
+def test_the_manuals_permissions_pass_a_strict_check_and_keep_the_creator(stand):
+    table = part("docs/security.md", "| resource | access |")
+    resources = [row.split("|")[1] for row in table.splitlines() if row.startswith("|")]
+    unconditional = " ".join(resource for resource in resources if " if " not in resource)
+    routes = {
+        "Guardrails": "/guardrails",
+        "BYOK": "/byok",
+        "log destinations": "/observability",
+        "Credits": "/credits",
+        "Activity": "/activity",
+        "Workspaces": "/workspaces",
+    }
+    account = stand.sandbox.account
+    account.withheld = {route for name, route in routes.items() if name not in unconditional}
+    account.deviations.creator_hidden = "Members" not in unconditional
+    adopt(stand, creator_user_id="user_1")
+    stand.write(["app"], policy=CALM)
+    output(stand, "rotate", "app")
+    output(stand, "run", "--once")
+    output(stand, "check", "--strict")
+    assert newest(stand)["creator_user_id"] == "user_1"
