@@ -24,6 +24,9 @@ from rotator.engine.selftest.throwaway import (
 _ENABLE_SECONDS = 10.0
 """Seconds that an enable may take, unless OpenRouter needs more for a disable."""
 
+_REVOCATION_POLL_SECONDS = 3.0
+"""Two keys are polled for about a minute, and OpenRouter limits ``GET /key`` for each minute."""
+
 _TOLERANCE_SECONDS = 1.0
 _MAX_POLL_GAP_SECONDS = 5.0
 _MAX_PROPAGATION_SECONDS = 120.0
@@ -104,7 +107,7 @@ def check_propagation(run: SelftestRun) -> Iterator[AssumptionResult]:
     _poll_changes(run, [deleted], results)
     response = run.keys.update(primary, {"disabled": True})
     disabled = _start_propagation_timer(run, SelftestCheck.DISABLE_PROPAGATION, primary, response)
-    for _ in run.calls.polls(float("inf")):
+    for _ in run.calls.polls(float("inf"), interval=_REVOCATION_POLL_SECONDS):
         if _poll_changes(run, [disabled, deleted], results):
             break
     yield from (results[disabled.check], results[deleted.check])

@@ -652,3 +652,33 @@ def test_each_documented_command_passes(stand: Stand, monkeypatch, line: str) ->
 def test_a_personal_account_of_unknown_type_needs_no_creator(stand: Stand) -> None:
     stand.sandbox.account.deviations.organization_id_missing = True
     assert "key_creator" in checks_with(selftest(stand), "skipped")
+
+
+# --- a restricted account ------------------------------------------------------------------------
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("route", "status", "options", "warns"),
+    [
+        ("guardrails", 403, (), True),
+        ("guardrails", 403, ("--json",), True),
+        ("guardrails", 404, (), False),
+        ("byok", 403, (), False),
+    ],
+)
+def test_only_forbidden_guardrails_are_a_warning(stand, route, status, options, warns):
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, path=f"*/{route}*", status=status, count=None)
+    )
+    result = stand.call("selftest", "--yes", *options)
+    assert result.exit_code == 0, result.output
+    assert ("may not read guardrails" in result.stderr) is warns
+
+
+@pytest.mark.slow
+def test_polling_the_revoked_keys_trips_no_limit_of_60_lookups_a_minute(stand):
+    stand.sandbox.account.deviations = measured_profile()
+    stand.sandbox.account.calls_per_minute = {"GET /key": 60}
+    passed = checks_with(selftest(stand), "pass")
+    assert {"disable_propagation", "delete_propagation", "rate_limits"} <= passed
