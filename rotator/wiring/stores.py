@@ -225,7 +225,7 @@ class VaultBackend(StoreBackend):
                 self._extend_token(self.vault.token())
 
     def _extend_token(self, token: VaultTokenInfo) -> None:
-        """Renew a token to its original TTL, unless that would shorten it or waste a limited use."""
+        """Renew a token to its original TTL, unless that would shorten it, or waste a use or a login."""
         if not token.renewable or token.uses is not None:
             return
         # A renewal replaces the remaining TTL, which an operator may have extended.
@@ -233,6 +233,10 @@ class VaultBackend(StoreBackend):
             return
         # Vault applies its current maximum, which may have been raised only to create this token.
         if token.ttl > max(_VAULT_DEFAULT_MAX_TTL, token.lifetime / 2):
+            return
+        # With LDAP or Okta, a renewal repeats the person's login, so it must gain enough time.
+        is_fresh = token.lifetime - token.ttl < min(timedelta(hours=1), token.lifetime / 10)
+        if token.is_personal and (is_fresh or token.was_renewed_in_vain):
             return
         try:
             self.vault.renew_token(token.lifetime)

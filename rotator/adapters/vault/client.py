@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from http import HTTPStatus
+from typing import Any
 
 from hvac.api import SystemBackend, auth_methods
 from hvac.utils import format_url
@@ -100,6 +101,8 @@ class VaultTokenInfo:
         renewable: whether Vault accepts a renewal, which may not extend the token any further.
         expires_at: when it expires unless it is renewed, or None.
         lifetime: the TTL with which it was created, or None.
+        is_personal: whether it comes from a login with a user name, which a renewal may repeat.
+        was_renewed_in_vain: whether a renewal has left its original expiry, which is the maximum.
     """
 
     policies: frozenset[str]
@@ -113,6 +116,8 @@ class VaultTokenInfo:
     renewable: bool = field(default=False, kw_only=True)
     expires_at: datetime | None = field(default=None, kw_only=True)
     lifetime: timedelta | None = field(default=None, kw_only=True)
+    is_personal: bool = field(default=False, kw_only=True)
+    was_renewed_in_vain: bool = field(default=False, kw_only=True)
 
 
 class VaultClient:
@@ -464,6 +469,8 @@ class VaultClient:
             renewable=data.get("renewable") is True,
             expires_at=expires_at,
             lifetime=timedelta(seconds=creation_ttl) if creation_ttl is not None else None,
+            is_personal="/login/" in str(data.get("path")),
+            was_renewed_in_vain=_was_renewed_in_vain(data),
         )
 
     def renew_token(self, ttl: timedelta) -> None:
@@ -536,6 +543,19 @@ def _may_be_replication_lag(error: ServiceError) -> bool:
     OpenBao answers 403, and Vault Enterprise 412.
     """
     return isinstance(error, UnauthorizedError) or error.status == HTTPStatus.PRECONDITION_FAILED
+
+
+def _was_renewed_in_vain(token: Mapping[str, Any]) -> bool:
+    """Return whether a token's lookup shows the original expiry, despite a later renewal."""
+    try:
+        issued_at = parse_timestamp(str(token.get("issue_time")))
+        renewed_after = parse_timestamp(str(token.get("last_renewal"))) - issued_at
+        expires_after = parse_timestamp(str(token.get("expire_time"))) - issued_at
+    except ValueError:  # The token was never renewed, or does not expire.
+        return False
+    gained_seconds = expires_after.total_seconds() - (parse_ttl(token.get("creation_ttl")) or 0)
+    # Vault rounds a TTL to seconds, and a renewal right after the login has no time to gain.
+    return abs(gained_seconds) < 2 and renewed_after.total_seconds() > 5
 
 
 def _as_string_list(value: object) -> list[str]:

@@ -1,9 +1,14 @@
 """`run --once` keeps a supplied Vault token valid."""
 
+import json
+from dataclasses import replace
+from datetime import datetime, timedelta
+
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.vault.harness import prepared
+from tests.support.network.proxy import Proxy
 
 HOUR = 3600
 POLICY = 'path "secret/*" { capabilities = ["create", "read", "update", "list"] }'
@@ -53,11 +58,11 @@ def test_a_failed_renewal_is_a_warning(stand):
 class UserLogin:
     """A user of a real Vault, in an auth mount of its own, whose token the stand uses."""
 
-    def __init__(self, stand, real_vault, days):
+    def __init__(self, stand, real_vault, days, ttl=None):
         self.admin, self.mount = prepared(stand, real_vault, POLICY)
         self.admin.sys.enable_auth_method("userpass", path=self.mount)
         self.set_max_ttl(days)
-        self.set_user(password="test", token_policies=self.mount, token_ttl=f"{days}d")
+        self.set_user(password="test", token_policies=self.mount, token_ttl=ttl or f"{days}d")
         login = self.admin.write_data(f"auth/{self.mount}/login/jobs", data={"password": "test"})
         self.token = stand.environment["STAND_VAULT_TOKEN"] = login["auth"]["client_token"]
 
@@ -100,3 +105,60 @@ def test_a_renewal_that_is_denied_with_a_500_is_silent_and_the_expiry_is_notifie
     assert "renew" not in result.stderr
     assert login.read_days_left() == 1
     assert any("Vault token expires" in message["message"] for message in receiver.messages)
+
+
+def count_renewals(stand, real_vault, age, renewed_after=0):
+    """Count the renewals of one run, to which the token seems `age` minutes old.
+
+    Vault's clock cannot be set, so a proxy backdates the times in the token's real lookup.
+    """
+    routes = []
+
+    def backdate(request, forward):
+        routes.append(request.route)
+        response = forward()
+        if not request.route.endswith("/lookup-self"):
+            return response
+        token = json.loads(response.body)["data"]
+        token["ttl"] -= age * 60
+        shifts = {"issue_time": age, "expire_time": age, "last_renewal": age - renewed_after}
+        for name in shifts.keys() & token.keys():
+            moment = datetime.fromisoformat(token[name]) - timedelta(minutes=shifts[name])
+            token[name] = moment.isoformat()
+        return replace(response, body=json.dumps({"data": token}).encode())
+
+    with Proxy(real_vault.address) as proxy:
+        proxy.meddle = backdate
+        stand.path.write_text(stand.path.read_text().replace(real_vault.address, proxy.url))
+        result = stand.call("run", "--once")
+    assert result.exit_code == 0, result.output
+    return routes.count("/v1/auth/token/renew-self")
+
+
+@pytest.mark.parametrize(
+    ("hours", "age", "renewals"), [(24, 55, 0), (24, 61, 1), (3, 13, 0), (3, 19, 1)]
+)
+def test_a_persons_token_is_renewed_once_an_hour_or_a_tenth_is_used(
+    stand, real_vault, hours, age, renewals
+):
+    UserLogin(stand, real_vault, days=1, ttl=f"{hours}h")
+    assert count_renewals(stand, real_vault, age) == renewals
+
+
+@pytest.mark.parametrize(
+    ("max_days", "increment", "renewed_after", "renewals"),
+    [(1, "26h", 120, 0), (2, "26h", 120, 1), (2, "22h", 120, 1), (2, "24h", 0, 1)],
+    ids=["at its maximum", "extended", "shortened", "renewed at the login"],
+)
+def test_a_persons_token_is_not_renewed_again_if_that_left_its_original_expiry(
+    stand, real_vault, max_days, increment, renewed_after, renewals
+):
+    login = UserLogin(stand, real_vault, days=1)
+    login.set_max_ttl(max_days)
+    login.admin.auth.token.renew(login.token, increment=increment)
+    assert count_renewals(stand, real_vault, 300, renewed_after) == renewals
+
+
+def test_any_other_token_is_renewed_at_every_run(stand, real_vault):
+    prepared(stand, real_vault, POLICY)
+    assert count_renewals(stand, real_vault, age=1) == 1
