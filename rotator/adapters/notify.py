@@ -31,6 +31,7 @@ from rotator.network.failures import describe_network_error
 from rotator.network.sanitize import sanitize_message
 from rotator.network.tls import create_tls_context
 from rotator.network.urls import is_http_url
+from rotator.ports import Clock
 from rotator.secret import MASK, Secret
 
 _INVALID_URL_MESSAGE = "is not an apprise URL (https://github.com/caronc/apprise/wiki)"
@@ -44,6 +45,12 @@ _FALLBACK_MESSAGE = (
 
 _PING_TIMEOUT_SECONDS = 10.0
 
+_BRIEF_ERROR_STATUSES = (429, 502, 503)
+"""After a 502, the message may have arrived, but a duplicate is better than a lost page."""
+
+_MAX_REPEAT_DELAY_SECONDS = 3.0
+"""Short, because the other destinations wait meanwhile."""
+
 
 class _Reach(Enum):
     """Which recipients of a destination got a whole text, as the rest of a sentence about it."""
@@ -53,13 +60,15 @@ class _Reach(Enum):
     ALL = "accepted the notification"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Delivery:
     """One attempt to reach one destination.
 
     Attributes:
         is_probe: whether to request the server's root page instead of sending the notification.
         advice: the next step if the server rejects the request.
+        repeat_clock: waits before a request is repeated after a brief error. None if no request may
+            be repeated, or one already was.
         causes: collects why the attempt failed, without secrets.
         accepted_pieces: for each recipient of the current service, how many pieces of the current
             text it has accepted. apprise splits an overlong text into pieces.
@@ -68,12 +77,24 @@ class _Delivery:
     url: Secret
     is_probe: bool
     advice: str
+    repeat_clock: Clock | None
     causes: list[str] = field(default_factory=list)
     accepted_pieces: Counter[str] = field(default_factory=Counter)
 
 
 _current_delivery: ContextVar[_Delivery | None] = ContextVar("delivery", default=None)
 """This thread's delivery, for the HTTP adapter and log handler that all threads share."""
+
+
+def _find_repeat_delay(response: Any) -> float | None:
+    """Return the seconds after which to repeat a request, or None unless its error may be brief."""
+    if response.status_code not in _BRIEF_ERROR_STATUSES:
+        return None
+    try:
+        delay = float(response.headers.get("Retry-After") or 1)
+    except ValueError:  # a date, as for scheduled maintenance
+        return None
+    return delay if 0 <= delay <= _MAX_REPEAT_DELAY_SECONDS else None
 
 
 @cache
@@ -107,6 +128,12 @@ def _build_http_adapter_class() -> Any:
                 ).prepare()
             try:
                 response = super().send(request, *args, **kwargs)
+                # Only this request is repeated, because other recipients may have the text already.
+                if delivery.repeat_clock and (delay := _find_repeat_delay(response)) is not None:
+                    response.close()
+                    delivery.repeat_clock.sleep(delay)
+                    delivery.repeat_clock = None
+                    response = super().send(request, *args, **kwargs)
             except requests.RequestException as error:
                 seconds = kwargs.get("timeout") or 0
                 seconds = max(seconds) if isinstance(seconds, tuple) else seconds
@@ -199,7 +226,11 @@ _FAILURE_LOG_HANDLER = _FailureLogHandler(logging.WARNING)
 
 @contextmanager
 def _delivery_scope(
-    url: Secret, *, probe: bool = False, advice: str = "check the URL"
+    url: Secret,
+    *,
+    probe: bool = False,
+    repeat_clock: Clock | None = None,
+    advice: str = "check the URL",
 ) -> Iterator[list[str]]:
     """Route apprise's requests and log messages in this block to one delivery. Yield its causes.
 
@@ -213,7 +244,7 @@ def _delivery_scope(
     log.setLevel(logging.WARNING)
     # urllib3's warning about a malformed response has the URL too.
     logging.getLogger("urllib3.connection").addFilter(_is_outside_delivery)
-    delivery = _Delivery(url, probe, advice)
+    delivery = _Delivery(url, probe, advice, repeat_clock)
     token = _current_delivery.set(delivery)
     try:
         with _LIBRARY_OVERRIDES:
@@ -400,15 +431,18 @@ class Notifier:
         setting: str = "notify.to",
         first_id: int = 1,
         urgent: Notifier | None = None,
+        clock: Clock | None = None,
     ) -> None:
         """Take a function that returns each destination's URL, or the error of reading that URL.
 
         The function is called for each notification. Messages count the destinations from `first_id`.
+        With a `clock`, one request for each destination is repeated after a brief error.
         """
         self.setting = setting
         self.urgent = urgent
         self._read_destinations = read_destinations
         self._first_id = first_id
+        self._clock = clock
 
     def send(
         self,
@@ -443,7 +477,8 @@ class Notifier:
             if destination is None:
                 failures.append(_describe_invalid_url(f"destination {number}", url, problems))
                 continue
-            with _delivery_scope(url, advice=f"check its URL in `{self.setting}`") as causes:
+            advice = f"check its URL in `{self.setting}`"
+            with _delivery_scope(url, repeat_clock=self._clock, advice=advice) as causes:
                 reach = _notify(destination, title, text, notify_type, headline)
                 if reach is _Reach.NONE and is_last_attempt:
                     reach = _notify(destination, title, _FALLBACK_MESSAGE, notify_type, headline)

@@ -475,7 +475,7 @@ def create_runtime(
             clock.now(), has_response=has_response
         ),
     )
-    notifier = _build_notifier(config, resolver)
+    notifier = _build_notifier(config, resolver, clock)
     return Runtime(
         config=config,
         mode=mode,
@@ -532,7 +532,7 @@ def _build_hooks(
     )
 
 
-def _build_notifier(config: Config, resolver: SecretResolver) -> Notifier | None:
+def _build_notifier(config: Config, resolver: SecretResolver, clock: Clock) -> Notifier | None:
     """Build the notifier, or return None if ``[notify]`` is missing or is only there for a ping."""
     table = config.notify
     if table is None or (table.ping is not None and not table.to):
@@ -548,8 +548,10 @@ def _build_notifier(config: Config, resolver: SecretResolver) -> Notifier | None
     urgent = None
     if table.urgent:
         read_urgent = partial(read_urls, table.urgent, "notify.urgent")
-        urgent = Notifier(read_urgent, setting="notify.urgent", first_id=len(table.to) + 1)
-    return Notifier(partial(read_urls, table.to, "notify.to"), urgent=urgent)
+        urgent = Notifier(
+            read_urgent, setting="notify.urgent", first_id=len(table.to) + 1, clock=clock
+        )
+    return Notifier(partial(read_urls, table.to, "notify.to"), urgent=urgent, clock=clock)
 
 
 def _new_holder_name() -> str:
