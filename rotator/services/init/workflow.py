@@ -256,7 +256,10 @@ def _describe_first_key(search: VaultSearch, target: ProposedTarget) -> str:
     if not isinstance(secret, SecretVersion):
         return f"{promise} if its field {target.field} is empty. The secret could not be read."
     if secret.fields is None or secret.fields.get_secret(target.field) is None:
-        return f"{promise}."
+        return (
+            f"{promise}, as plain text in the field {target.field}. If your application reads "
+            "another field, set the target's `field` first."
+        )
     return (
         f"The field {target.field} of {target.secret} already has a value, which rotator leaves "
         f"alone. If that is a placeholder, run `rotator rotate {target.name} --overwrite-foreign` "

@@ -104,6 +104,7 @@ def test_without_any_key_there_is_a_target_for_a_first_one(newcomer: Newcomer) -
     assert (target.name, target.secret.path) == ("billing", "secret/apps/billing")
     output = " ".join(result.stdout.split())
     assert "own data will be in secret/rotator. If applications can write there" in output
+    assert "secret/apps/billing, as plain text in the field OPENROUTER_API_KEY." in output
     assert "rotator plan" in output
     refused = newcomer.rotator("run", "--once")
     assert refused.exit_code == 0, refused.output
@@ -114,6 +115,7 @@ def test_a_placeholder_gets_the_command_that_replaces_it(newcomer: Newcomer) -> 
     newcomer.sandbox.vault.write("apps/billing", {"OPENROUTER_API_KEY": "changeme"})
     output = " ".join(newcomer.call("--yes", "secret/apps/billing").output.split())
     assert "will create a first key" not in output
+    assert "plain text" not in output
     assert "changeme" not in output
     assert "`rotator rotate billing --overwrite-foreign`" in output
     result = newcomer.rotator("rotate", "billing", "--overwrite-foreign", "--yes")
