@@ -103,10 +103,7 @@ def describe_network_error(
         elif isinstance(cause, ssl.SSLError) and cause.reason:
             reason = cause.reason.replace("_", " ").lower()
             message = f"{endpoint}: TLS failed: {reason}"
-            if reason in ("wrong version number", "record layer failure"):
-                advice = (
-                    "that port does not use TLS: check it, or use http:// for a development server"
-                )
+            advice = _advise_on_tls_failure(reason) or advice
         elif isinstance(cause, OSError) and cause.errno:
             message = f"{endpoint}: {os.strerror(cause.errno).lower()}"
             is_loopback = re.search(r"(^|/)(127\.|localhost\b|\[::1])", endpoint)
@@ -120,6 +117,15 @@ def describe_network_error(
         elif "Timeout" in type(cause).__name__:  # each library has its own
             message = f"{endpoint} did not respond within {timeout_seconds:.3g} s"
     return Problem(message, advice)
+
+
+def _advise_on_tls_failure(reason: str) -> str:
+    """Return the next step for OpenSSL's reason, or "" if the reason suggests none."""
+    if reason in ("wrong version number", "record layer failure"):
+        return "that port does not use TLS: check it, or use http:// for a development server"
+    if reason.endswith("alert certificate expired"):  # An alert comes from the server.
+        return "renew rotator's client certificate"
+    return ""
 
 
 def _parse_proxy_status(error: BaseException) -> str | None:

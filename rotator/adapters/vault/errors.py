@@ -228,6 +228,8 @@ def _describe_error_message(message: str, raw: RawVaultResponse, endpoint: str) 
     cause = sanitize_message(message, *sent_strings) or f"rejected ({raw.status})"
     if "Vault is sealed" in message:
         return Problem(cause, f"unseal {endpoint} with `vault operator unseal`")
+    if "failed to verify client's certificate" in message:  # status 500, but waiting does not help
+        return Problem(cause, "renew or replace the certificate in `vault.client_cert`")
     if message == "internal error":
         advice = "see Vault's own log: often its disk is full, or it cannot write its audit log"
         return Problem(cause, advice)

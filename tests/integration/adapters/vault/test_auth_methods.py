@@ -5,16 +5,19 @@ from __future__ import annotations
 import base64
 import json
 import os
+import ssl
 import subprocess
 import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Self
 
 import hvac
@@ -29,11 +32,12 @@ from rotator.adapters.vault.login import (
     LoginMethod,
     SecretIdUnwrapper,
 )
-from rotator.errors import UnauthorizedError
+from rotator.errors import ServiceError, UnauthorizedError
 from rotator.secret import Secret
 from tests.integration.adapters.vault.conftest import Connect
 from tests.support.clock import ManualClock
 from tests.support.docs.guides import blocks
+from tests.support.network.loopback import CERTIFICATE, Loopback
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 from tests.support.threads import race
@@ -270,11 +274,11 @@ class Authority:
         role = {"allow_any_name": True, "enforce_hostnames": False, "max_ttl": "1h"}
         root.secrets.pki.create_or_update_role("client", role, mount_point=self._mount)
 
-    def issue(self, name: str) -> tuple[str, str]:
+    def issue(self, name: str, **options: str) -> tuple[str, str]:
         """Return a client certificate and its key."""
-        data = self._root.secrets.pki.generate_certificate("client", name, mount_point=self._mount)[
-            "data"
-        ]
+        data = self._root.secrets.pki.generate_certificate(
+            "client", name, options, mount_point=self._mount
+        )["data"]
         return data["certificate"], data["private_key"]
 
 
@@ -304,6 +308,53 @@ def secure_vault() -> Iterator[VaultServer]:
     binary = find_program("vault")
     with VaultServer(binary, tls=True) as server:
         yield server
+
+
+class MutualTlsListener(Loopback):
+    """Verifies the client's certificate during the handshake, as Vault's listener optionally does."""
+
+    def __init__(self, authority: Authority) -> None:
+        super().__init__()
+        self._tls = ssl.create_default_context(
+            ssl.Purpose.CLIENT_AUTH, cadata=authority.certificate
+        )
+        self._tls.load_cert_chain(CERTIFICATE)
+        self._tls.verify_mode = ssl.CERT_REQUIRED
+
+    def serve(self, connection) -> None:
+        with connection:
+            with suppress(ssl.SSLError):
+                self._tls.wrap_socket(connection.dup(), server_side=True).close()
+            while connection.recv(4096):  # A reset could overtake the alert.
+                pass
+
+
+@pytest.mark.slow
+def test_an_expired_certificate_gets_the_advice_to_renew_it(secure_vault, tmp_path) -> None:
+    def advise(server) -> str:
+        with certified(server, CertLogin("web", "expired"), tmp_path) as client:
+            try:
+                client.token()
+            except ServiceError as error:
+                return error.advice or "none"
+        return ""
+
+    root = hvac.Client(
+        secure_vault.address, secure_vault.root_token, verify=str(secure_vault.ca_cert)
+    )
+    authority = Authority(root, "expired")
+    root.sys.enable_auth_method("cert", path="expired")
+    root.write_data("auth/expired/certs/web", data={"certificate": authority.certificate})
+    put(
+        tmp_path,
+        *authority.issue(
+            "rotator", not_after=f"{datetime.now(UTC) + timedelta(seconds=-5):%Y-%m-%dT%H:%M:%SZ}"
+        ),
+    )
+    assert advise(secure_vault) == "renew or replace the certificate in `vault.client_cert`"
+    with MutualTlsListener(authority) as listener:
+        server = SimpleNamespace(address=f"https://{listener.host_and_port}", ca_cert=CERTIFICATE)
+        assert advise(server) == "renew rotator's client certificate"
 
 
 @pytest.mark.slow
