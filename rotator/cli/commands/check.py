@@ -72,12 +72,13 @@ def check(
         names if offline else resolve_names(config, names), offline=offline
     )
     results = check_health(config, request, terminal_caller())
+    distinct = [result for result in results if not result.is_repetition]
     if as_json:
         print_json({"checks": [_result_to_json(result) for result in results]})
     elif is_terminal():
-        _print_overview(results)
+        _print_overview(distinct)
     else:
-        for result in results:
+        for result in distinct:
             _print_result(result)
     failed = [result for result in results if not result.ok]
     warnings = sum(result.warning for result in results)

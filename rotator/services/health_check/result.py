@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from rotator.core.formatting import format_age
@@ -27,6 +27,8 @@ class CheckResult:
         attention: whether the operator has to act, although rotator is set up correctly.
         note: whether something was not checked or is not good, although `--strict` passes. A passing
             result with a hint is a note anyway.
+        is_repetition: whether an earlier failure has the same cause. Only `--json` shows such a
+            result, because scripts look it up by its name.
     """
 
     name: str
@@ -36,6 +38,7 @@ class CheckResult:
     warning: bool = False
     attention: bool = False
     note: bool = False
+    is_repetition: bool = field(default=False, kw_only=True)
 
     @classmethod
     def from_problem(cls, name: str, problem: AccountProblem) -> CheckResult:

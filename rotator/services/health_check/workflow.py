@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Protocol
 
@@ -143,7 +143,8 @@ def _run_online_checks(
         result.detail for result in local_results if result.name in settings and not result.ok
     ]
     return local_results + [
-        result for result in results if not any(cause in result.detail for cause in causes)
+        replace(result, is_repetition=any(cause in result.detail for cause in causes))
+        for result in results
     ]
 
 

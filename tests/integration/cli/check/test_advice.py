@@ -62,15 +62,22 @@ def test_customers_get_no_note_about_over_limit(stand):
     assert "has no effect" not in result.stdout
 
 
-@pytest.mark.parametrize("variable", ["STAND_MANAGEMENT_KEY", "STAND_VAULT_TOKEN"])
-def test_a_missing_secret_file_is_reported_once(stand, tmp_path, variable):
+@pytest.mark.parametrize(
+    ("variable", "name"),
+    [("STAND_MANAGEMENT_KEY", "management key"), ("STAND_VAULT_TOKEN", "Vault token")],
+)
+def test_a_missing_secret_file_is_printed_once_but_fails_its_json_entry(
+    stand, tmp_path, variable, name
+):
     missing = tmp_path / "missing"
     stand.path.write_text(
         stand.path.read_text().replace(f'env = "{variable}"', f'file = "{missing}"')
     )
     checks = stand.document("check", code=1)["checks"]
-    (failure,) = [check for check in checks if not check["ok"]]
-    assert str(missing) in failure["detail"]
+    failures = {check["name"]: check["detail"] for check in checks if not check["ok"]}
+    assert str(missing) in failures[name]
+    (line,) = re.findall("FAIL.*", stand.call("check").stdout)
+    assert str(missing) in line
 
 
 @pytest.mark.parametrize("status", [403, 404])
