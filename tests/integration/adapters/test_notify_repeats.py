@@ -96,6 +96,7 @@ def test_a_recipient_that_keeps_failing_leaves_the_notification_sent():
     assert len(server.bodies) == 3
 
 
+@pytest.mark.slow
 def test_both_configured_lists_repeat_a_request(stand):
     stand.write(more='[notify]\nto = [{ env = "CHAT" }]\nurgent = [{ env = "PAGER" }]\n')
     with Ntfy(503) as chat, Ntfy(503) as pager:

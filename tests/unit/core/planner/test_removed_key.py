@@ -9,6 +9,8 @@ from rotator.core.planner.incidents import find_incident
 from rotator.core.reasons import Reason
 from tests.support.samples.builders import (
     DAY,
+    DELETED,
+    NO_SECRET,
     NOW,
     A,
     B,
@@ -22,10 +24,10 @@ from tests.support.samples.builders import (
 )
 
 
-def observe(*old_keys, key, vacant=4):
+def observe(*old_keys, key, vacant=4, secret=None):
     return snapshot(
         ledger(served=None, vacant=vacant, retiring=old_keys),
-        secret=replace(observed_secret(4), value=ObservedValue(None)),
+        secret=secret or replace(observed_secret(4), value=ObservedValue(None)),
         lookups={A: KeyLookupResult(key)},
     )
 
@@ -68,3 +70,12 @@ def test_a_removal_ends_a_stop_only_if_an_operator_disabled_the_key(key, by_rota
     detail = describe(retiring(A, Reason.WITHDRAWN, disable_claimed=by_rotator), key=key)
     assert "The key was removed" in detail
     assert ("`rotator hold billing --why REASON`" in detail) is has_ended
+
+
+@pytest.mark.parametrize("old_keys", [(), (retiring(A),)])
+def test_a_missing_secret_from_which_no_key_was_removed_ends_no_stop(old_keys):
+    key = issued(disabled=True)
+    assert describe(*old_keys, key=key, secret=NO_SECRET) == ""
+    detail = describe(*old_keys, key=key, secret=DELETED)
+    assert "was deleted" in detail
+    assert "stop has ended" not in detail
