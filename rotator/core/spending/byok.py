@@ -14,7 +14,11 @@ from rotator.core.model.actions import Finding, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.limits import get_effective_budget, has_configured_limit
-from rotator.core.spending.thresholds import get_current_period_start, is_warning_current
+from rotator.core.spending.thresholds import (
+    get_current_period_start,
+    has_period_changed,
+    is_warning_current,
+)
 
 _CLEAR_WARNING = edits.SetFields("byok_warning_over", {"byok_warned": None})
 
@@ -29,6 +33,8 @@ def plan_byok_warning(snapshot: Snapshot) -> Plan | None:
     if snapshot.listing is None or snapshot.request is not None or not snapshot.may_read_values:
         return None
     warning, previous = _detect_excess(snapshot), snapshot.ledger.byok_warned
+    if previous is not None and has_period_changed(snapshot, previous):
+        return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(_CLEAR_WARNING))
     if warning is None:
         # Clear an outdated warning, because earlier releases skip a target whose ledger has one.
         is_outdated = previous is not None and _get_current_warning(snapshot) is None
@@ -73,7 +79,7 @@ def _get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
     counts_byok = has_configured_limit(snapshot) and snapshot.target.key.include_byok_in_limit
     if warning is None or counts_byok or not is_warning_current(snapshot, warning):
         return None
-    return warning
+    return None if has_period_changed(snapshot, warning) else warning
 
 
 def _detect_excess(snapshot: Snapshot) -> LimitWarning | None:

@@ -172,6 +172,16 @@ def is_warning_current(snapshot: Snapshot, warning: LimitWarning) -> bool:
     return warning.since == get_current_period_start(snapshot, warning.reset)
 
 
+def has_period_changed(snapshot: Snapshot, warning: LimitWarning) -> bool:
+    """Return whether the limit has another period now. That is unknown without the served key."""
+    key = snapshot.find_served_key()
+    if key is None or not key.limits_known:
+        return False
+    if has_configured_limit(snapshot):
+        return warning.reset != resolve_limit(snapshot.target.key, key).reset
+    return warning.reset != key.limit_reset
+
+
 def plan_limit_warning(snapshot: Snapshot) -> Plan | None:
     """Plan to record a warning for a newly crossed threshold, or to clear an outdated warning.
 
@@ -333,19 +343,20 @@ def _is_warning_outdated(snapshot: Snapshot, warning: LimitWarning) -> bool:
     """Return whether the served key contradicts a current warning about its own limit.
 
     That happens when the key's limit is changed, or when a new key is served, because only a
-    configured limit is shared across a rotation.
+    configured limit is shared across a rotation. A new period ends a warning about either limit.
+    Such a warning must be cleared, because 0.16.0 would keep reporting it.
     """
-    if snapshot.find_served_key() is None:
+    if snapshot.find_served_key() is None or not is_warning_current(snapshot, warning):
         return False
+    if has_period_changed(snapshot, warning):
+        return True
     if has_configured_limit(snapshot) and not _may_concern_exempt_key(snapshot, warning):
         # By the recorded spending, so that an older or partial observation withdraws no warning.
         threshold = get_warned_limit(snapshot, warning) * warning.share / 100
         if warning.spent + 0.01 >= threshold:
             return False
     observed = _build_observed_warning(snapshot)
-    return is_warning_current(snapshot, warning) and (
-        observed is None or not _covers_warning(observed, warning)
-    )
+    return observed is None or not _covers_warning(observed, warning)
 
 
 def _may_concern_exempt_key(snapshot: Snapshot, warning: LimitWarning) -> bool:

@@ -1,0 +1,74 @@
+"""A warning about a limit ends when the limit's period changes."""
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import LimitWarning
+from rotator.core.spending.byok import build_byok_alerts, plan_byok_warning
+from rotator.core.spending.limit_alerts import build_limit_alert
+from rotator.core.spending.thresholds import check_limit_exhausted, plan_limit_warning
+from rotator.core.target import KeySettings
+from tests.support.samples.builders import HOUR, A, after, key_lookups, ledger
+from tests.unit.core.spending.builders import MONTHLY, key, listing_snapshot
+
+JUNE = datetime(2026, 6, 1, tzinfo=UTC)
+LIFETIME_WARNING = LimitWarning(100, 20.0, 20.0, None, None)
+DAILY_WARNING = LimitWarning(100, 20.0, 20.0, "daily", JUNE)
+
+period_sources = pytest.mark.parametrize(
+    "settings",
+    [MONTHLY, KeySettings(limit=20.0), KeySettings()],
+    ids=["configured", "inherited", "console"],
+)
+
+
+def observe(served, settings, stored):
+    observed = listing_snapshot(served, settings=settings, stored_ledger=stored, now=JUNE + HOUR)
+    return replace(observed, lookups=key_lookups(served))
+
+
+def settle(served, settings, stored):
+    """Return the snapshot after all planned changes of warnings."""
+    for _ in range(3):
+        observed = observe(served, settings, stored)
+        if (plan := plan_limit_warning(observed) or plan_byok_warning(observed)) is None:
+            return observed
+        stored = after(observed, plan)
+    raise AssertionError("the warnings keep changing")
+
+
+@period_sources
+def test_warnings_about_another_period_are_ignored_and_cleared(settings):
+    stored = ledger(warned=LIFETIME_WARNING, byok_warned=LIFETIME_WARNING)
+    observed = observe(key(A, 1.0), settings, stored)
+    assert check_limit_exhausted(observed) is None
+    assert not build_byok_alerts(observed)
+    assert settle(key(A, 1.0), settings, stored).ledger == ledger()
+
+
+@period_sources
+@pytest.mark.parametrize("warning", [LIFETIME_WARNING, DAILY_WARNING])
+def test_a_limit_that_is_still_spent_is_reported_for_its_new_period(settings, warning):
+    observed = settle(key(A, 20.0), settings, ledger(warned=warning))
+    assert "until 1 July" in check_limit_exhausted(observed).detail
+    assert build_limit_alert(observed).name == "limit 100 of 20 2026-06-01"
+
+
+@period_sources
+def test_byok_spending_that_is_still_too_high_is_reported_for_the_new_period(settings):
+    served = key(A, 1.0, byok=SpendCounters(*[30.0] * 4))
+    observed = settle(served, settings, ledger(byok_warned=DAILY_WARNING))
+    assert observed.ledger.byok_warned.reset == "monthly"
+    assert build_byok_alerts(observed)
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_known"), [(MONTHLY, True), (KeySettings(limit=20.0), False)]
+)
+def test_a_period_that_is_unknown_or_about_to_be_corrected_ends_no_warning(settings, is_known):
+    stored = ledger(warned=replace(DAILY_WARNING, reset="monthly"))
+    served = key(A, 1.0, limit_reset=None, limits_known=is_known)
+    assert settle(served, settings, stored).ledger == stored
