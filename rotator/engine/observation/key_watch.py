@@ -19,6 +19,8 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import is_left_disabled
 from rotator.core.planner.outages import OutageKind, list_outages
 from rotator.core.planner.plan import plan_target
+from rotator.core.reasons import Reason
+from rotator.core.spending.limits import should_deactivate_for_limit
 from rotator.core.spending.thresholds import (
     BudgetUsage,
     check_limit_exhausted,
@@ -135,6 +137,9 @@ def _needs_reconcile(
     is_unchanged = (updated.listing.keys, peer_entries) == (previous_keys, snapshot.peer_entries)
     # An exhausted limit resets without any change to the key.
     is_unchanged &= check_limit_exhausted(updated) == check_limit_exhausted(snapshot)
+    deactivation = snapshot.ledger.paused
+    if deactivation is not None and deactivation.why is Reason.OVER_LIMIT:
+        is_unchanged &= should_deactivate_for_limit(updated)
     deleted_key_lookups = {
         key_hash: lookup
         for key_hash, lookup in snapshot.lookups.items()

@@ -1,0 +1,46 @@
+"""A poll notices the reset of a limit that only deleted keys have spent."""
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from rotator.core.model.request import OperatorRequest
+from rotator.core.target import AccessState, KeySettings, OverLimitAction
+from rotator.engine.reconcile import reconcile
+from tests.support.engine.harness import PATH, POLICY, target
+from tests.support.engine.year import Year
+from tests.support.samples.builders import DAY, HOUR, MINUTE
+
+RESET = datetime(2026, 5, 1, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("stop", [None, "suspended", "leaked", "disabled manually"])
+def test_only_a_key_that_the_limit_has_stopped_works_soon_after_the_reset(stop):
+    settings = KeySettings(limit=50.0, limit_reset="monthly", over_limit=OverLimitAction.DISABLE)
+    app = target(key=settings, policy=replace(POLICY, every=90 * DAY))
+    year = Year((app,), {app.name: 0.0})
+    year.harness.clock.advance(RESET - 14 * DAY + HOUR - year.now)
+    year.run_until(year.now + HOUR)
+    spender = year.harness.served_hash(PATH)
+    year.account.spend(spender, 10.0)
+    reconcile(year.daemon.context, app, request=OperatorRequest())
+    for _ in range(12):
+        year.harness.clock.advance(DAY)
+        ledger = reconcile(year.daemon.context, app).ledger
+    assert spender in {key.hash for key in ledger.deleted}
+
+    idle = year.account._keys[ledger.served.hash]
+    if stop == "disabled manually":
+        year.account.set_disabled(ledger.served.hash, disabled=True)
+    access = AccessState.SUSPENDED if stop == "suspended" else AccessState.ACTIVE
+    app = replace(app, key=replace(settings, limit=2.0), access=access)
+    year.configure(app)
+    year.harness.clock.advance(RESET - 20 * MINUTE - year.now)
+    year.run_until(RESET - 10 * MINUTE)
+    if stop == "leaked":
+        reconcile(year.daemon.context, app, request=OperatorRequest(compromised=True))
+    assert not idle.works(year.now)
+    year.run_until(RESET + 5 * MINUTE)
+    assert idle.works(year.now) is (stop is None)
+    assert stop or idle.remaining(year.now) == 2
