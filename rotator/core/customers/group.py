@@ -113,16 +113,18 @@ class Group:
         return plan is not None and plan.prepaid
 
     def includes_prepaid_plan(self, plan: object) -> bool:
-        """Return whether a raw `plan` setting, possibly a schedule, ever names a prepaid plan.
+        """Return whether a raw `plan` setting, possibly a schedule, ever names a prepaid plan."""
+        return any(named.prepaid for named in self.iter_named_plans(plan))
+
+    def iter_named_plans(self, plan: object) -> Iterator[CustomerPlan]:
+        """Yield the configured plans that a raw `plan` setting, possibly a schedule, names.
 
         An invalid schedule is not an error: only the steps before the invalid part count.
         """
         with suppress(InvalidSettingError):
-            plans = (
-                self.plans.get(plan_name) for _, plan_name in parse_schedule("plan", str(plan))
-            )
-            return any(scheduled is not None and scheduled.prepaid for scheduled in plans)
-        return False
+            for _, plan_name in parse_schedule("plan", str(plan)):
+                if plan_name in self.plans:
+                    yield self.plans[plan_name]
 
     def _nominal_limit(self, customer: Customer) -> float | None:
         """Return the limit from the customer, plan or group, or None if none of them sets one.
@@ -146,7 +148,8 @@ class Group:
             _MAX_RESETS_PER_MONTH[self.key.limit_reset or "monthly"]
             / _MAX_RESETS_PER_MONTH[reset or NEVER_RESETS]
         )
-        return floor(100 * self.max_limit * factor) / 100
+        # Round first, because 100 * 19.99 is slightly less than 1999.
+        return floor(round(100 * self.max_limit * factor, 6)) / 100
 
     def _cap_key_settings(self, key: KeySettings) -> KeySettings:
         """Return key settings whose limit and period together stay within `max_limit`.
@@ -223,6 +226,10 @@ class Group:
         """Return a customer's policy, or the group's if theirs is unset or no longer configured."""
         name = customer.policy
         return self.policies[self.policy if name is None or name not in self.policies else name]
+
+    def resolve_period(self, customer: Customer) -> LimitReset | None:
+        """Return the period of a customer's limit, or None for a lifetime limit."""
+        return self.resolve_key_settings(customer).resolve_limit_reset(None)
 
     def resolve_key_settings(self, customer: Customer) -> KeySettings:
         """Return a customer's key settings, combining the group, plan, increase and `max_limit`.

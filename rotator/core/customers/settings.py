@@ -136,10 +136,14 @@ def merge_settings(
         before: the existing entry, or None. An entry that cannot be parsed is replaced entirely.
         settings: the settings to write.
         is_prepaid_plan: returns whether a `plan` value is prepaid at any time. A change between two
-            prepaid plans keeps the individual settings, because the limit was paid for.
+            prepaid plans keeps the individual settings, because the limit was paid for. For the
+            same reason, "default" does not replace a prepaid limit.
     """
     existing = try_parse_settings(before) or {}
-    stays_prepaid = is_prepaid_plan(existing.get("plan")) and is_prepaid_plan(settings.get("plan"))
+    old_plan = existing.get("plan")
+    stays_prepaid = is_prepaid_plan(old_plan) and is_prepaid_plan(settings.get("plan", old_plan))
+    if stays_prepaid and settings.get("limit") == DEFAULT:
+        settings = {name: value for name, value in settings.items() if name != "limit"}
     replaced = {
         *settings,
         *(PLAN_CONTROLLED_SETTINGS if "plan" in settings and not stays_prepaid else ()),

@@ -43,7 +43,7 @@ from rotator.core.customers.settings import (
     reject_misspelled_settings,
     validate_customer_id,
 )
-from rotator.core.formatting import format_exact_money
+from rotator.core.formatting import format_configured_limit, format_exact_money
 from rotator.core.keys.model import EMPTY_MAPPING, MAX_LIMIT_USD
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import NEVER_RESETS, STOPPED_STATES, AccessState, SafetyThreshold
@@ -213,12 +213,13 @@ def _evaluate_customer(
         customer = _sync_customer(group, name, entry, previous, now, spending)
         stops_later = _has_new_scheduled_stop(group, name, entry, previous, customer, now, spending)
         if name in limit_increases:
-            customer = _apply_limit_increase(group, customer, limit_increases[name])
+            customer = _apply_limit_increase(group, customer, limit_increases[name], now, spending)
     except InvalidSettingError as invalid:
         error = invalid
         if previous is None:
             return _Evaluation(None, error=error)
         customer = group.apply_plan(_apply_stop_only(previous, entry, now))
+        customer = _end_increase_with_period(group, previous, customer)
         stops_later = is_overridden = False
     else:
         is_overridden = group.is_primary and _has_overridden_settings(group, customer, entry)
@@ -419,8 +420,32 @@ def _sync_customer(
         InvalidSettingError: the entry is invalid.
     """
     customer = _apply_settings(group, name, entry, previous, now, spending)
-    changed = previous is None or _limit_settings(previous) != _limit_settings(customer)
-    return group.apply_cap(customer) if changed else customer
+    if previous is None:
+        return group.apply_cap(customer)
+    if _limit_settings(previous) == _limit_settings(customer):
+        return customer
+    return group.apply_cap(_end_increase_with_period(group, previous, customer))
+
+
+def _end_increase_with_period(group: Group, before: Customer, after: Customer) -> Customer:
+    """Return `after`, without a temporary increase that was granted for another period.
+
+    An increase is only an amount, so $100 a month would otherwise become $100 a day.
+    """
+    if after.limit_increase is None or group.resolve_period(before) == group.resolve_period(after):
+        return after
+    return replace(after, limit_increase=None)
+
+
+def find_period_change(
+    group: Group, name: str, customer: Customer, now: datetime
+) -> datetime | None:
+    """Return the first day on which a schedule gives a customer another period, or None."""
+    for day, _, _ in upcoming_changes(customer.schedules, now):
+        later = _advance_schedules(group, name, customer, day) or customer
+        if group.resolve_period(later) != group.resolve_period(customer):
+            return day
+    return None
 
 
 def _parse_entry(name: str, entry: Any) -> Mapping[str, Any]:
@@ -491,28 +516,47 @@ def _apply_settings(
 
 
 def _apply_limit_increase(
-    group: Group, customer: Customer, increase: LimitIncrease | None
+    group: Group,
+    customer: Customer,
+    increase: LimitIncrease | None,
+    now: datetime,
+    spending: SpendingReading | None,
 ) -> Customer:
     """Return a copy of the customer with the temporary limit increase; None ends the current one.
 
     Raises:
         InvalidSettingError: the amount is not allowed, or is not above the regular limit.
     """
+    if increase is None:
+        return replace(customer, limit_increase=None)
+    increased = group.apply_cap(replace(customer, limit_increase=increase))
+    if increased.capped and group.resolve_period(increased) is None:
+        # The key gets a capped lifetime limit in full, even a regular one that `max_limit` had cut.
+        limit = max(increase.limit, customer.limit or 0.0)
+        _validate_limit(group, limit, spent=_spent_against_limit(group, increased, spending, now))
+    else:
+        _validate_limit(group, increase.limit)
+    if group.is_reduced_by_cap(increased):
+        raise InvalidSettingError(describe_exceeded_cap(group, increased), related=("limit",))
     regular_limit = group.effective_limit(
         replace(customer, access=AccessState.ACTIVE, limit_increase=None)
     )
-    if increase is not None:
-        _validate_limit(group, increase.limit)
-        if increase.limit <= regular_limit:
-            current = (
-                "no limit"
-                if regular_limit == inf
-                else f"a limit of {format_exact_money(regular_limit)}"
-            )
-            raise InvalidSettingError(
-                f"already has {current}, so that would not be an increase", related=("limit",)
-            )
-    return replace(customer, limit_increase=increase)
+    if increase.limit <= regular_limit:
+        current = (
+            "no limit"
+            if regular_limit == inf
+            else f"a limit of {format_exact_money(regular_limit)}"
+        )
+        raise InvalidSettingError(
+            f"already has {current}, so that would not be an increase", related=("limit",)
+        )
+    return increased
+
+
+def describe_exceeded_cap(group: Group, customer: Customer) -> str:
+    """Return the error for a requested limit that `max_limit` would reduce."""
+    cap = format_configured_limit(group.resolve_key_settings(customer))
+    return f"that is more than the group's max_limit allows: at most {cap}; {RAISE_MAX_LIMIT_HINT}"
 
 
 def _validate_limit(
@@ -525,7 +569,8 @@ def _validate_limit(
         spent: for a lifetime limit, what was spent of it. Only the remainder has to fit
             `max_limit`.
     """
-    if group.max_limit is not None and limit - (spent or 0.0) > group.max_limit:
+    # Rounded, because 32.02 - 12.02 is slightly more than 20.
+    if group.max_limit is not None and round(limit - (spent or 0.0) - group.max_limit, 6) > 0:
         cap = f"the group's max_limit of {format_exact_money(group.max_limit)}"
         advice = (
             "no customer can be unlimited while it is set" if limit == inf else RAISE_MAX_LIMIT_HINT
@@ -590,9 +635,7 @@ def _apply_individual_settings(
     limit, policy = changes.get("limit"), changes.get("policy")
     after = replace(customer, **changes)
     if limit is not None:
-        is_lifetime = (
-            limit < inf and group.resolve_key_settings(after).resolve_limit_reset(None) is None
-        )
+        is_lifetime = limit < inf and group.resolve_period(after) is None
         if not (
             is_lifetime and customer.capped and _limit_settings(after) == _limit_settings(customer)
         ):

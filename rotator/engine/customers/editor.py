@@ -10,8 +10,7 @@ from typing import Any
 from rotator.core.customers.group import Group, groups_sharing_list
 from rotator.core.customers.roster import LIST_FULL_MESSAGE, Roster, SyncResult, fit_to_size_limit
 from rotator.core.customers.settings import Customer, ErrorSubject, LimitIncrease
-from rotator.core.customers.sync import RAISE_MAX_LIMIT_HINT, sync_roster
-from rotator.core.formatting import format_configured_limit
+from rotator.core.customers.sync import describe_exceeded_cap, sync_roster
 from rotator.core.secret_size import MAX_SECRET_ENTRIES, fits_in_secret
 from rotator.core.target import STOPPED_STATES
 from rotator.engine.context import Context
@@ -100,11 +99,8 @@ class CustomerEditor:
             if settings[customer_id].keys() & {"limit", "limit_reset"} and group.is_reduced_by_cap(
                 customer := requested.roster.customers[customer_id]
             ):
-                max_limit = format_configured_limit(group.resolve_key_settings(customer))
                 subjects[customer_id] = ErrorSubject(related=("limit",))
-                ineffective[customer_id] = (
-                    f"that is more than the group's max_limit allows: at most {max_limit}; {RAISE_MAX_LIMIT_HINT}"
-                )
+                ineffective[customer_id] = describe_exceeded_cap(group, customer)
         if requested.errors or ineffective:
             raise CustomerValidationError(
                 {**ineffective, **requested.errors}, {**subjects, **requested.error_subjects}

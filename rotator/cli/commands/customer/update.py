@@ -21,6 +21,7 @@ from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.customers.scheduled_settings import format_upcoming_changes, is_schedule
 from rotator.core.customers.settings import DEFAULT, Customer
+from rotator.core.customers.sync import find_period_change
 from rotator.core.formatting import (
     format_configured_limit,
     format_exact_money,
@@ -183,17 +184,35 @@ def _format_setting(name: str, value: object) -> str:
 def _describe_upcoming(group: Group, change: CustomerChange) -> Iterator[str]:
     """Yield what will change later: a temporary limit increase, and schedules of other settings."""
     customer = change.after
-    if (increase := group.effective_increase(customer)) is not None:
-        yield (
-            f"limit {format_configured_limit(group.resolve_key_settings(customer))} until {format_utc_day(increase.until)}; from then on "
-            f"{format_configured_limit(group.resolve_key_settings(replace(customer, limit_increase=None)))}, "
-            "so requests will be rejected if more than that is already spent"
-        )
+    if increase := _describe_increase(group, change):
+        yield increase
     schedules = {
         name: text for name, text in customer.schedules.items() if name not in change.settings
     }
     if upcoming := format_upcoming_changes(schedules, change.at):
         yield upcoming
+
+
+def _describe_increase(group: Group, change: CustomerChange) -> str:
+    """Say when a temporary limit increase ends or that the change has ended it, or return ""."""
+    before, after = change.before, change.after
+    limit = format_configured_limit(group.resolve_key_settings(after))
+    if before and group.effective_increase(before) and after.limit_increase is None:
+        has_new_period = group.resolve_period(before) != group.resolve_period(after)
+        cause = " because the period has changed" if has_new_period else ""
+        return f"the temporary increase has ended{cause}, so the limit is {limit}"
+    if (increase := group.effective_increase(after)) is None:
+        return ""
+    day = find_period_change(group, change.customer, after, change.at)
+    if day is not None and day <= increase.until:
+        return f"limit {limit} until {format_utc_day(day)}, when a plan with another period ends the temporary increase"
+    regular = format_configured_limit(
+        group.resolve_key_settings(replace(after, limit_increase=None))
+    )
+    return (
+        f"limit {limit} until {format_utc_day(increase.until)}; from then on {regular}, "
+        "so requests will be rejected if more than that is already spent"
+    )
 
 
 def _describe_changes(

@@ -7,6 +7,7 @@ import re
 import pytest
 
 from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch
+from tests.support.scenarios.existing_keys import run
 from tests.support.stand import CALM, Stand
 
 BACKGROUND = """
@@ -370,3 +371,27 @@ def test_a_suspension_cancels_a_scheduled_reactivation_but_keeps_the_later_end(
     assert "cancelled" not in stand.call("customer", "suspend", "acme").output
     assert stand.call("customer", "resume", "acme").exit_code == 0
     assert in_the_list(stand)["state"] == "active until 2099-03-01 then ended"
+
+
+@pytest.mark.parametrize("plan", ["credit", "pro until 2099-01-12 then credit"])
+def test_ending_an_increase_keeps_prepaid_credit(stand, plan):
+    stand.write([], policy=CALM, more=GROUP + PLANS + CREDIT)
+    patch(stand, acme={"plan": plan, "limit": 40})
+    run(stand, "customer", "set", "acme", "--limit", "60", "--until", "2099-01-05")
+    output = run(stand, "customer", "set", "acme", "--limit", "default")
+    assert in_the_list(stand)["limit"] == 40
+    assert "the temporary increase has ended, so" in output
+    assert limits(stand) == {"acme": 40 if plan == "credit" else 50}
+
+
+def test_set_says_when_another_period_ends_an_increase(stand):
+    daily = '[group.plan.day]\nlimit = 1.0\nlimit_reset = "daily"\n'
+    stand.write([], policy=CALM, more=GROUP + PLANS + daily)
+    patch(stand, acme={"plan": "pro until 2099-03-01 then day"})
+    for options, message, limit in (
+        ("--limit 100 --until 2099-02-01", r"2099-02-01[^;]*; from then on \$50/month", 100),
+        ("--plan day --from 2099-01-10", r"\$100/month until \w+, 2099-01-10.*another period", 100),
+        ("--plan day", r"ended because the period has changed, so the limit is \$1/day", 1),
+    ):
+        assert re.search(message, run(stand, "customer", "set", "acme", *options.split()))
+        assert limits(stand) == {"acme": limit}

@@ -1,0 +1,189 @@
+"""A temporary increase and `max_limit` apply to an amount together with its period."""
+
+from dataclasses import replace
+from math import inf
+
+import pytest
+
+from rotator.core.customers.group import CustomerPlan
+from rotator.core.customers.roster import Roster
+from rotator.core.customers.settings import LimitIncrease, merge_settings
+from rotator.core.customers.sync import find_period_change, sync_roster
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import SpendingReading
+from rotator.core.target import KeySettings
+from tests.support.samples.builders import DAY, NOW
+from tests.support.samples.customers import GROUP
+from tests.support.tables import cases
+
+PLANS = {
+    "free": CustomerPlan(2.0),
+    "pro": CustomerPlan(50.0, "monthly"),
+    "day": CustomerPlan(20.0, "daily"),
+    "trial": CustomerPlan(5.0, "never"),
+    "credit": CustomerPlan(prepaid=True),
+}
+SOLD = replace(GROUP, plans=PLANS)
+EDITED = replace(GROUP, plans=PLANS | {"pro": PLANS["day"]})
+UNCAPPED = replace(GROUP, max_limit=None)
+DAILY = {"limit": 10, "limit_reset": "daily"}
+
+
+def sync(group, entry, before=None, *, increase=None, spent=0.0, days=0):
+    """Sync acme's entry, and grant an increase for nine days."""
+    return sync_roster(
+        group,
+        before.roster if before else Roster(),
+        {"acme": entry},
+        NOW + days * DAY,
+        limit_increases=increase and {"acme": LimitIncrease(increase, NOW + 9 * DAY)},
+        spent={"acme": SpendingReading(NOW, SpendCounters(*[spent] * 4), SpendCounters())},
+    )
+
+
+def limit_of(group, result):
+    (target,) = group.build_targets(result.roster)
+    return target.key.limit, target.key.limit_reset
+
+
+@cases(
+    ("group", "entry", "expected"),
+    {
+        "a daily plan": (SOLD, {"plan": "day"}, (20, "daily")),
+        "prepaid credit": (SOLD, {"plan": "credit", "limit": 10}, (10, "never")),
+        "an individual period": (GROUP, {"plan": "default", **DAILY}, (10, "daily")),
+        "an edited plan": (EDITED, {}, (20, "daily")),
+        "an edited plan and an invalid entry": (EDITED, {"plan": "gold"}, (20, "daily")),
+        "only an invalid entry": (SOLD, {"plan": "day", "state": "?"}, (100, "monthly")),
+        "a plan with the same period": (SOLD, {"plan": "free"}, (100, "monthly")),
+    },
+)
+def test_an_increase_ends_if_the_period_changes(group, entry, expected):
+    increased = sync(SOLD, {"plan": "pro"}, increase=100)
+    assert limit_of(group, sync(group, entry, increased)) == expected
+
+
+@pytest.mark.parametrize("entry", [{}, "invalid"])
+def test_a_scheduled_period_ends_an_increase_on_its_day_and_for_good(entry):
+    plan = "pro until 2026-06-11 then free until 2026-06-12 then day until 2026-06-13 then pro"
+    result = sync(SOLD, {"plan": plan}, increase=100)
+    assert find_period_change(SOLD, "acme", result.roster.customers["acme"], NOW).day == 12
+    for days, expected in enumerate([100, 100, 20, 50]):
+        result = sync(SOLD, entry, result, days=days)
+        assert limit_of(SOLD, result)[0] == expected
+
+
+def test_an_edit_of_the_groups_period_keeps_an_increase():
+    weekly = replace(GROUP, key=replace(GROUP.key, limit_reset="weekly"))
+    assert limit_of(weekly, sync(weekly, {}, sync(GROUP, {}, increase=100))) == (100, "weekly")
+
+
+@cases(
+    ("group", "entry", "highest"),
+    {
+        "monthly": (GROUP, {}, 500),
+        "weekly": (GROUP, {"limit_reset": "weekly"}, 100),
+        "daily": (GROUP, DAILY, 16.12),
+        "lifetime": (GROUP, {"limit": 80, "limit_reset": "never"}, 570),
+        "prepaid": (SOLD, {"plan": "credit", "limit": 80}, 570),
+        "a daily plan": (SOLD, {"plan": "day"}, 500),
+        "a lifetime plan": (SOLD, {"plan": "trial"}, 500),
+    },
+)
+def test_an_increase_reaches_the_cap_but_no_cent_more(group, entry, highest):
+    before = sync(group, entry)
+    accepted = sync(group, entry, before, increase=highest, spent=70)
+    assert limit_of(group, sync(group, entry, accepted, days=1))[0] == highest
+    assert limit_of(group, sync(group, entry, accepted, days=9)) == limit_of(group, before)
+    for excess in (highest + 0.01, inf):
+        refused = sync(group, entry, accepted, increase=excess, spent=70)
+        assert "max_limit" in refused.errors["acme"]
+        assert refused.roster == accepted.roster
+
+
+@pytest.mark.parametrize(("limit", "increase"), [(100, None), (10, 100)])
+def test_what_was_accepted_above_the_cap_stays_even_after_a_refused_increase(limit, increase):
+    entry = DAILY | {"limit": limit}
+    kept = sync(GROUP, entry, sync(UNCAPPED, entry, increase=increase))
+    refused = sync(GROUP, entry, kept, increase=110)
+    assert not kept.errors
+    assert "at most $16.12/day" in refused.errors["acme"]
+    assert limit_of(GROUP, refused) == (100, "daily")
+
+
+def test_an_increase_does_not_uncap_a_lifetime_limit_from_before_max_limit():
+    before = sync(UNCAPPED, {"limit": 800, "limit_reset": "never"})
+    assert limit_of(GROUP, sync(GROUP, {}, before, increase=510, spent=70)) == (500, "never")
+
+
+def test_no_cap_loses_a_cent():
+    for cents in range(1, 3000):
+        group = replace(GROUP, max_limit=cents / 100)
+        assert group.max_limit_for_period("monthly") == cents / 100
+
+
+def test_a_top_up_of_exactly_max_limit_is_accepted():
+    group = replace(SOLD, max_limit=20.0)
+    assert not sync(group, {"plan": "credit", "limit": 32.02}, spent=12.02).errors
+    assert sync(group, {"plan": "credit", "limit": 32.03}, spent=12.02).errors
+
+
+@cases(
+    ("plan", "settings", "limit"),
+    {
+        "prepaid": ("credit", {"limit": "default"}, 40),
+        "prepaid again": ("credit", {"plan": "credit", "limit": "default"}, 40),
+        "a top-up": ("credit", {"limit": 60}, 60),
+        "a subscription": ("credit", {"plan": "pro", "limit": "default"}, "default"),
+        "newly prepaid": (None, {"plan": "credit", "limit": "default"}, "default"),
+        "no plan": (None, {"limit": "default"}, "default"),
+    },
+)
+def test_the_default_limit_replaces_any_listed_amount_except_credit(plan, settings, limit):
+    merged = merge_settings({"plan": plan, "limit": 40}, settings, SOLD.includes_prepaid_plan)
+    assert merged["limit"] == limit
+
+
+@cases(
+    ("group", "entry", "expected"),
+    {
+        "a plan with only a period is capped": (
+            replace(GROUP, plans={"day": CustomerPlan(None, "daily")}),
+            {"plan": "day"},
+            (16.12, "daily"),
+        ),
+        "a plan with only an amount is for life": (
+            replace(SOLD, key=KeySettings()),
+            {"plan": "free"},
+            (2, "never"),
+        ),
+        "no lifetime limit becomes the cap": (
+            replace(GROUP, key=KeySettings(limit=inf)),
+            {},
+            (500, "monthly"),
+        ),
+        "credit has no period": (
+            SOLD,
+            {"plan": "credit", "limit": 550, "limit_reset": "daily"},
+            (550, "never"),
+        ),
+    },
+)
+def test_a_new_customer_gets_an_amount_and_a_period(group, entry, expected):
+    assert limit_of(group, sync(group, entry, spent=70)) == expected
+
+
+def test_only_a_lifetime_limit_may_exceed_the_cap_by_what_is_spent():
+    assert sync(GROUP, {"limit": 550}, spent=70).errors
+    daily = replace(GROUP, key=replace(GROUP.key, limit_reset="daily"))
+    assert sync(daily, {"limit_reset": "monthly"}, increase=550, spent=70).errors
+
+
+def test_the_groups_lifetime_limit_can_be_increased_by_what_is_spent():
+    group = replace(GROUP, key=KeySettings(limit=80.0))
+    assert limit_of(group, sync(group, {}, increase=570, spent=70)) == (570, "never")
+
+
+def test_a_listed_default_leaves_accepted_credit_unchanged():
+    paid = sync(SOLD, {"plan": "credit", "limit": 40})
+    assert limit_of(SOLD, sync(SOLD, {"limit": "default"}, paid)) == (40, "never")
