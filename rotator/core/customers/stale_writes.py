@@ -8,7 +8,7 @@ changed.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
@@ -49,15 +49,16 @@ def replay_list_versions(
         protected_ids = frozenset(
             name for name in protected_ids if fields.get(name) == previous_fields.get(name)
         )
-        corrected, previous_fields = restore_roster_settings(roster, fields, protected_ids), fields
-        reverted_ids = find_reverted_customers(roster, corrected)
+        corrected = restore_roster_settings(group, roster, fields, protected_ids)
+        previous_fields = fields
+        reverted_ids = find_reverted_customers(group, roster, corrected)
         if roster.stale_write is not None and reverted_ids.issuperset(
             roster.stale_write.customer_ids
         ):
             roster = replace(roster, stale_write=None)
         elif reverted_ids:
             protected_ids |= reverted_ids
-            corrected = restore_roster_settings(roster, corrected, reverted_ids)
+            corrected = restore_roster_settings(group, roster, corrected, reverted_ids)
         after = sync_roster(group, roster, corrected, now).roster
         roster = replace(
             after, write_history=extend_write_history(roster, after), stale_write=roster.stale_write
@@ -82,7 +83,9 @@ def extend_write_history(before: Roster, after: Roster) -> tuple[ListWrite, ...]
     return (*before.write_history, write)[-_MAX_WRITE_HISTORY:] if write else before.write_history
 
 
-def find_reverted_customers(roster: Roster, fields: Mapping[str, Any]) -> frozenset[str]:
+def find_reverted_customers(
+    group: Group, roster: Roster, fields: Mapping[str, Any]
+) -> frozenset[str]:
     """Return the customers whose changes a stale list reverts, or an empty set if it is not stale.
 
     A list is stale if it reverts everything that two or more of the latest writes changed. If they
@@ -94,13 +97,20 @@ def find_reverted_customers(roster: Roster, fields: Mapping[str, Any]) -> frozen
     # For each customer changed since the write under test: whether the list has their old settings.
     is_reverted_by_id: dict[str, bool] = {}
     reverted_ids: set[str] = set()
-    for age, write in enumerate(reversed(roster.write_history)):
+    topped_up_ids: set[str] = set()
+    for age, write in enumerate(_iter_list_writes(group, roster)):
         if any(previous is None and name in fields for name, previous in write.items()):
             break  # the list has a customer whom this write added, so it is not older
         for name, previous in write.items():
             latest_change_age.setdefault(name, age)
             is_reverted_by_id[name] = _entry_matches(fields, name, previous)
-            if previous == _to_list_entry(roster.customers.get(name)):
+            current = _to_list_entry(roster.customers.get(name))
+            # Remembered, because a record from before a scheduled prepaid plan shows no credit.
+            if _differs_in_credit(group, previous, current):
+                topped_up_ids.add(name)
+            if previous == current or (
+                name not in topped_up_ids and _is_same_entry(group, previous, current)
+            ):
                 del is_reverted_by_id[name]
         matching_ids = {name for name, is_reverted in is_reverted_by_id.items() if is_reverted}
         allowed_differences = 1 if len(is_reverted_by_id) > 3 else 0
@@ -110,6 +120,54 @@ def find_reverted_customers(roster: Roster, fields: Mapping[str, Any]) -> frozen
         ):
             reverted_ids |= matching_ids
     return frozenset(reverted_ids if differs_from_roster(roster, fields, reverted_ids) else ())
+
+
+def _iter_list_writes(group: Group, roster: Roster) -> Iterator[ListWrite]:
+    """Yield the recorded writes, newest first, without what a scheduled or edited plan changed.
+
+    Such a change leaves the list as it is, so the customer's entry would seem to revert it. It is
+    dropped here instead of when it is recorded, because 0.16.0 records it too.
+    """
+    later_entries: dict[str, Mapping[str, Any] | None] = {}
+    for write in reversed(roster.write_history):
+        for name in write.keys() - later_entries.keys():
+            later_entries[name] = _to_list_entry(roster.customers.get(name))
+        yield {
+            name: previous
+            for name, previous in write.items()
+            if not _is_same_entry(group, previous, later_entries[name])
+        }
+        later_entries.update(write)
+
+
+def _is_same_entry(
+    group: Group, earlier: Mapping[str, Any] | None, later: Mapping[str, Any] | None
+) -> bool:
+    """Return whether two recorded entries are equal, apart from a limit that a plan has set."""
+    if earlier is None or later is None or "plan" not in earlier:
+        return earlier == later
+    if any(earlier.get(setting) != later.get(setting) for setting in ("state", "plan")):
+        return False
+    return not _differs_in_credit(group, earlier, later)
+
+
+def _differs_in_credit(group: Group, *entries: Mapping[str, Any] | None) -> bool:
+    """Return whether recorded entries show different amounts of prepaid credit."""
+    return len({_find_credit(group, entry) for entry in entries} - {None}) > 1
+
+
+def _find_credit(group: Group, entry: Mapping[str, Any] | None) -> float | str | None:
+    """Return a recorded entry's limit if it is prepaid credit, or else None.
+
+    The record does not say which step of a schedule applied, so only its amount identifies the
+    limit of a lifetime plan.
+    """
+    if entry is None or not group.includes_prepaid_plan(entry.get("plan", "")):
+        return None
+    plans = group.iter_named_plans(entry["plan"])
+    plan_limits = {plan.limit for plan in plans if plan.limit_reset == NEVER_RESETS}
+    limit = entry.get("limit")
+    return None if limit in plan_limits else limit
 
 
 def differs_from_roster(roster: Roster, fields: Mapping[str, Any], names: Iterable[str]) -> bool:
@@ -125,7 +183,7 @@ def differs_from_roster(roster: Roster, fields: Mapping[str, Any], names: Iterab
 
 
 def restore_roster_settings(
-    roster: Roster, fields: Mapping[str, Any], names: Collection[str]
+    group: Group, roster: Roster, fields: Mapping[str, Any], names: Collection[str]
 ) -> dict[str, Any]:
     """Return a copy of a list in which the named customers have their settings from the roster.
 
@@ -136,7 +194,11 @@ def restore_roster_settings(
         if (settings := _to_list_entry(roster.customers.get(name))) is not None:
             listed = try_parse_settings(fields.get(name, {})) or {}
             defaults = dict.fromkeys(listed.keys() & SETTING_PARSERS.keys(), DEFAULT)
-            restored[name] = {**listed, **defaults, **settings}
+            settings = defaults | settings
+            has_prepaid_plan = group.includes_prepaid_plan(settings.get("plan"))
+            if has_prepaid_plan and not group.is_prepaid(roster.customers[name]):
+                settings.pop("limit", None)  # During another plan, only the list has the credit.
+            restored[name] = {**listed, **settings}
     return restored
 
 

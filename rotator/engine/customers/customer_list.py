@@ -49,7 +49,7 @@ class CustomerList:
         created_time: when that version was written.
         live: False if that version is deleted. The customers then keep their settings.
         sync_result: the roster, with validation errors, missing customers and deferred stops.
-        next_change_at: when the roster next changes without a write, for example because a
+        next_change_at: when the roster can next change without a write, for example because a
             temporary limit increase ends, or None.
         repaired_fields: the content to write back if the list was overwritten with a stale copy,
             otherwise None.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, TypedDict, Unpack
 
 from rotator.core.customers.group import Group
@@ -49,6 +49,9 @@ from rotator.secret import SecretFields
 
 _MAX_REPLAYED_VERSIONS = 10
 """The number of versions of a secret that Vault keeps by default."""
+
+_OVER_MAX_LIMIT_RETRY = timedelta(minutes=10)
+"""How often a refused top-up is evaluated again. The customers' spending is cached for as long."""
 
 
 class SyncOptions(TypedDict, total=False):
@@ -183,7 +186,9 @@ def _evaluate_customer_list(
             # previous version.
             lost = {
                 customer_id: merge_settings(
-                    previous_fields.get(customer_id), corrected[customer_id]
+                    previous_fields.get(customer_id),
+                    corrected[customer_id],
+                    group.includes_prepaid_plan,
                 )
                 for customer_id in corrected.keys() - fields
             }
@@ -206,6 +211,9 @@ def _evaluate_customer_list(
     result = replace(result, roster=roster)
     live = secret.fields is not None
     next_change_at = next_scheduled_change(roster, now)
+    if result.over_max_limit:  # Spending that OpenRouter does not show yet can make it valid.
+        retry_at = now + _OVER_MAX_LIMIT_RETRY
+        next_change_at = min(next_change_at or retry_at, retry_at)
     ignored_stops = find_ignored_stops(result, fields) if group.is_primary else {}
     return CustomerList(
         group,

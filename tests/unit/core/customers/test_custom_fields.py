@@ -73,6 +73,6 @@ def test_custom_fields_are_kept_when_a_stale_list_is_repaired() -> None:
     roster = sync_roster(
         GROUP, sync_in_order({"beta": {}}).roster, {"beta": {"limit": 5}}, NOW
     ).roster
-    assert restore_roster_settings(roster, {"beta": FACTS}, {"beta"}) == {
+    assert restore_roster_settings(GROUP, roster, {"beta": FACTS}, {"beta"}) == {
         "beta": FACTS | {"state": "active", "limit": 5.0}
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any
 
@@ -16,10 +16,12 @@ from rotator.core.customers.settings import Customer
 from rotator.core.customers.stale_writes import (
     extend_write_history,
     find_reverted_customers,
+    replay_list_versions,
     restore_roster_settings,
 )
 from rotator.core.customers.sync import sync_roster
 from rotator.core.target import AccessState, KeySettings, RotationPolicy, SafetyThreshold
+from tests.support.tables import cases
 
 NOW = datetime(2026, 12, 1, tzinfo=UTC)
 PRICES = {"free": 2.0, "pro": 50.0, "max": 200.0}
@@ -60,8 +62,8 @@ CHANGED = (FOUR, FOUR | {"acme": OFF}, FOUR | {"acme": OFF, "beta": GONE})
 
 def test_a_list_that_reverts_several_writes_is_stale() -> None:
     roster = roster_after(*CHANGED)
-    assert find_reverted_customers(roster, FOUR) == {"acme", "beta"}
-    assert restore_roster_settings(roster, FOUR, {"acme", "beta"}) == CHANGED[-1]
+    assert find_reverted_customers(GROUP, roster, FOUR) == {"acme", "beta"}
+    assert restore_roster_settings(GROUP, roster, FOUR, {"acme", "beta"}) == CHANGED[-1]
 
 
 @pytest.mark.parametrize(
@@ -78,17 +80,36 @@ def test_a_list_that_reverts_several_writes_is_stale() -> None:
 def test_a_list_that_does_not_revert_several_writes_is_not_stale(
     written: Mapping[str, Any],
 ) -> None:
-    assert not find_reverted_customers(roster_after(*CHANGED), written)
+    assert not find_reverted_customers(GROUP, roster_after(*CHANGED), written)
 
 
 def test_reverting_a_single_write_is_not_stale() -> None:
-    assert not find_reverted_customers(roster_after(FOUR, FOUR | {"acme": OFF, "beta": OFF}), FOUR)
+    assert not find_reverted_customers(
+        GROUP, roster_after(FOUR, FOUR | {"acme": OFF, "beta": OFF}), FOUR
+    )
 
 
 def test_a_list_that_includes_a_newly_added_customer_is_not_stale() -> None:
     roster = roster_after(*CHANGED, {**CHANGED[-1], "new": ON})
-    assert find_reverted_customers(roster, FOUR) == {"acme", "beta", "new"}
-    assert not find_reverted_customers(roster, {**FOUR, "new": ON})
+    assert find_reverted_customers(GROUP, roster, FOUR) == {"acme", "beta", "new"}
+    assert not find_reverted_customers(GROUP, roster, {**FOUR, "new": ON})
+
+
+def test_a_newly_added_customer_is_not_the_one_difference_that_a_stale_list_may_have():
+    third = CHANGED[-1] | {"gamma": OFF}
+    roster = roster_after(*CHANGED, third, third | {"new": ON})
+    assert not find_reverted_customers(GROUP, roster, FOUR | {"new": ON})
+
+
+@pytest.mark.parametrize("gamma", [{"gamma": OFF}, {"gamma": "unparsable"}, {}])
+def test_a_list_that_does_not_revert_the_latest_of_three_writes_is_not_stale(gamma):
+    roster = roster_after(*CHANGED, CHANGED[-1] | {"gamma": OFF})
+    assert not find_reverted_customers(GROUP, roster, {"acme": ON, "beta": ON} | gamma)
+
+
+def test_the_history_may_name_a_customer_who_has_been_forgotten():
+    roster = roster_after(FOUR | {"beta": {"plan": "pro"}}, FOUR | {"beta": GONE})
+    assert not find_reverted_customers(GROUP, replace(roster, customers={}), {"acme": ON})
 
 
 def test_the_one_new_change_in_a_stale_list_is_kept() -> None:
@@ -97,7 +118,11 @@ def test_the_one_new_change_in_a_stale_list_is_kept() -> None:
         lists.append(lists[-1] | {name: OFF})
     lists.append(lists[-1] | {"delta": {"state": "active", "plan": "pro"}})
     written = FOUR | {"delta": {"state": "active", "plan": "free"}}
-    assert find_reverted_customers(roster_after(*lists), written) == {"acme", "beta", "gamma"}
+    assert find_reverted_customers(GROUP, roster_after(*lists), written) == {
+        "acme",
+        "beta",
+        "gamma",
+    }
 
 
 def test_reverted_limits_are_detected_like_other_settings() -> None:
@@ -105,9 +130,132 @@ def test_reverted_limits_are_detected_like_other_settings() -> None:
     lowered = first | {"acme": {"limit": 1, "limit_reset": "daily"}}
     suspended = lowered | {"gamma": {"state": "suspended"}}
     roster = roster_after(first, lowered, suspended, group=PLANLESS)
-    assert find_reverted_customers(roster, first) == {"acme", "gamma"}
-    restored = restore_roster_settings(roster, first, {"acme", "gamma"})
+    assert find_reverted_customers(PLANLESS, roster, first) == {"acme", "gamma"}
+    restored = restore_roster_settings(PLANLESS, roster, first, {"acme", "gamma"})
     assert sync_and_record(roster, restored, PLANLESS).customers == roster.customers
+
+
+TRIAL = CustomerPlan(3.0, "never")
+LIFETIME = replace(
+    GROUP, plans={**GROUP.plans, "trial": TRIAL, "credit": CustomerPlan(prepaid=True)}
+)
+
+
+def scheduled(first, then, **settings):
+    return {"plan": f"{first} until 2026-12-02 then {then}", **settings}
+
+
+class History:
+    """A list with acme and beta, whose changes are synced one at a time."""
+
+    def __init__(self, beta):
+        self.group = LIFETIME
+        self.now = NOW
+        self.roster = Roster()
+        self.first = self.fields = {"acme": ON, "beta": ON | beta}
+        self.write()
+
+    def write(self, **changes):
+        """Change entries, and return the customers for whom that is undone."""
+        return self.upload({name: old | changes.get(name, {}) for name, old in self.fields.items()})
+
+    def upload(self, fields):
+        self.roster, self.fields, undone = replay_list_versions(
+            self.group, self.roster, [fields], self.now
+        )
+        return undone
+
+    def next_day(self, trial=TRIAL):
+        self.group = replace(LIFETIME, plans={**LIFETIME.plans, "trial": trial})
+        self.now += timedelta(days=1)
+        self.write()
+
+
+plan_changes = cases(
+    ("beta", "trial"),
+    {
+        "a trial ends": (scheduled("trial", "free"), TRIAL),
+        "a trial begins": (scheduled("free", "trial"), TRIAL),
+        "no plan follows a trial": (scheduled("trial", "default"), TRIAL),
+        "credit begins": (scheduled("pro", "credit", limit=20), TRIAL),
+        "credit follows a trial": (scheduled("trial", "credit"), TRIAL),
+        "a trial follows credit": (scheduled("credit", "trial", limit=20), TRIAL),
+        "an edited amount": ({"plan": "trial"}, CustomerPlan(4.0, "never")),
+        "an edited period": ({"plan": "trial"}, CustomerPlan(3.0, "daily")),
+    },
+)
+
+
+@plan_changes
+@pytest.mark.parametrize(
+    "writes",
+    [
+        [{"acme": OFF}],
+        [{"acme": OFF, "beta": OFF}],
+        [{"acme": OFF}, {"beta": OFF}, {"beta": ON}],
+    ],
+)
+def test_a_limit_that_a_plan_has_changed_is_no_second_write(beta, trial, writes):
+    history = History(beta)
+    for changes in writes:
+        history.write(**changes)
+    history.next_day(trial)
+    assert not history.write(acme=ON, beta=ON)
+
+
+@plan_changes
+def test_a_limit_that_a_plan_has_changed_hides_no_stale_list(beta, trial):
+    history = History(beta)
+    history.write(acme=OFF)
+    history.write(beta=OFF)
+    history.next_day(trial)
+    assert history.upload(history.first) == {"acme", "beta"}
+
+
+def test_a_plan_that_was_edited_twice_is_no_second_write():
+    history = History({"plan": "trial"})
+    history.write(acme=OFF)
+    for amount in (4.0, 5.0):
+        history.next_day(CustomerPlan(amount, "never"))
+    assert not history.write(acme=ON)
+
+
+@pytest.mark.parametrize(
+    "plan", [{"plan": "credit"}, scheduled("pro", "credit"), scheduled("trial", "credit")]
+)
+def test_a_top_up_shows_whether_a_list_is_stale(plan):
+    history = History(plan | {"limit": 20})
+    history.next_day()
+    history.write(acme=OFF)
+    history.write(beta={"limit": 50})
+    assert not find_reverted_customers(LIFETIME, history.roster, history.fields | {"acme": ON})
+    assert history.upload(history.first) == {"acme", "beta"}
+    assert history.fields["beta"]["limit"] == 50
+
+
+def test_a_top_up_remains_evidence_despite_writes_from_before_the_prepaid_plan():
+    history = History(scheduled("pro", "credit", limit=20))
+    for changes in ({"acme": OFF}, {"beta": OFF}, {"beta": ON}):
+        history.write(**changes)
+    history.next_day()
+    history.write(beta={"limit": 50})
+    assert history.upload(history.first) == {"acme", "beta"}
+
+
+def test_a_top_up_that_was_taken_back_is_no_second_write():
+    history = History({"plan": "credit", "limit": 20})
+    for changes in ({"acme": OFF}, {"beta": {"limit": 50}}, {"beta": {"limit": 20}}):
+        history.write(**changes)
+    assert not history.write(acme=ON)
+
+
+def test_repairing_a_stale_list_keeps_the_credit_that_follows_a_temporary_plan():
+    history = History(scheduled("pro", "credit", limit=40))
+    history.write(acme=OFF)
+    history.write(beta=OFF)
+    assert history.upload(history.first) == {"acme", "beta"}
+    history.next_day()
+    assert history.roster.customers["beta"].limit == 40
 
 
 # --- histories -----------------------------------------------------------------------------------
@@ -270,7 +418,7 @@ def test_stale_lists_are_detected_with_few_false_positives() -> None:
             written = shop.write()
             if gaining_customers(shop.lists[-1], written):
                 more += 1
-                mistaken += bool(find_reverted_customers(shop.rosters[-1], written))
+                mistaken += bool(find_reverted_customers(GROUP, shop.rosters[-1], written))
             shop.save(written)
         shops.append(shop)
     random, tried, noticed = Random(7), 0, 0
@@ -284,7 +432,7 @@ def test_stale_lists_are_detected_with_few_false_positives() -> None:
             written[chosen] = {"state": state, "plan": plan}
         if gaining_customers(shop.lists[now], written) - {chosen}:
             tried += 1
-            noticed += bool(find_reverted_customers(shop.rosters[now], written))
+            noticed += bool(find_reverted_customers(GROUP, shop.rosters[now], written))
     print(f"{noticed} of {tried} old lists noticed, {mistaken} of {more} ordinary ones mistaken")
     assert noticed >= 190
     assert mistaken <= 0.003 * more

@@ -11,7 +11,7 @@ from rotator.core.customers.settings import LimitIncrease
 from rotator.core.target import AccessState
 from rotator.engine.customers.registry import CustomerRegistry, CustomerValidationError
 from tests.support.fakes.clock import FakeClock
-from tests.support.samples.builders import DAY
+from tests.support.samples.builders import DAY, MINUTE
 from tests.unit.engine.customers.builders import (
     CUSTOMERS,
     SHOP,
@@ -178,3 +178,36 @@ def test_another_customers_invalid_schedule_does_not_block_a_change() -> None:
     assert registry.write_settings(context, SHOP, {"new": {"plan": "pro"}}) == {}
     with pytest.raises(CustomerValidationError, match="acme: plan must be"):
         registry.preview_changes(context, SHOP, {"acme": {"state": "active"}})
+
+
+PREPAID = replace(SHOP, plans={**SHOP.plans, "credit": CustomerPlan(prepaid=True)}, max_limit=500.0)
+
+
+@pytest.mark.parametrize("state", ["active", "active until 2099-01-01 then ended"])
+def test_a_refused_top_up_applies_once_the_spending_shows(state):
+    vault, context = vault_and_context()
+    registry = CustomerRegistry([PREPAID], writable=True)
+    for amounts in ({"c0": 500, "c1": 500}, {"c0": 502, "c1": 503}):
+        entry = {"state": state, "plan": "credit"}
+        vault.put("secret/shop", {name: entry | {"limit": usd} for name, usd in amounts.items()})
+        registry.sync(context)
+    refusals = registry.warnings()
+    record_spending(context, 2.0)
+    context.clock.advance(9 * MINUTE)
+    assert not registry.sync(context)
+    context.clock.advance(2 * MINUTE)
+    assert registry.sync(context)
+    assert limits(registry) == {502, 500}
+    (remaining,) = registry.warnings().items()
+    assert remaining in refusals.items(), "another text or id would be notified again"
+
+
+def test_a_customer_whom_a_stale_list_lacks_keeps_the_credit_that_follows_a_temporary_plan():
+    vault, context = vault_and_context()
+    registry = CustomerRegistry([PREPAID], writable=True)
+    first = {"acme": {"state": "active"}}
+    paid = {"beta": {"plan": "pro until 2099-01-01 then credit", "limit": 40}}
+    for fields in (first, first | paid, {"acme": {"state": "suspended"}} | paid, first):
+        vault.put("secret/shop", fields)
+        registry.sync(context)
+    assert vault.current("secret/shop")["beta"]["limit"] == 40
