@@ -181,7 +181,7 @@ class _EmergencyRotation:
             if report.ledger is not None:
                 self._rotated_ledger = None  # another writer may have undone the rotation
                 if report.ledger.is_suspended_or_ended() or reason is Reason.CONTESTED:
-                    return self._check_unreplaced(report, report.ledger)
+                    return _add_revocation(report, self._check_unreplaced(report, report.ledger))
             # The command may have to wait for a missing key, which must not keep old keys working.
             if (
                 reason is Reason.WRONG_ACCOUNT
@@ -190,7 +190,8 @@ class _EmergencyRotation:
                 and self._flag(_keys_to_disable(report.ledger, report.request))
             ):
                 return self._reconcile_again(report.request)
-            return check_blocked(operation, report, fail_fast=self._fail_fast)
+            blocked = check_blocked(operation, report, fail_fast=self._fail_fast)
+            return _add_revocation(report, blocked)
         request = report.request
         assert request is not None  # otherwise the ledger would not count as rotated
         is_stale = may_serve_leaked_key(report)
@@ -447,6 +448,23 @@ def _left_behind_outcome(outcome: Outcome, leaked: RetiringKey) -> Outcome:
         f"remove it there, then run `rotator retire {outcome.name} {key}`"
     )
     return replace(outcome, verdict=ResultCode.FAILED, reason=Reason.LEFT_BEHIND, detail=detail)
+
+
+def _add_revocation(report: ReconcileReport, outcome: Outcome | None) -> Outcome | None:
+    """Return the outcome, or a copy that says that a deactivated target's key is revoked."""
+    snapshot = report.snapshot
+    if outcome is None or snapshot is None or (served := snapshot.served) is None:
+        return outcome
+    if report.request is not None and report.request.single_key:
+        return outcome  # `leaked` says that itself.
+    key = snapshot.find_served_key()
+    if not (snapshot.ledger.paused and served.compromised and key is not None and key.disabled):
+        return outcome
+    revocation = (
+        f"The leaked key {short_hash(key.hash)} is revoked permanently, and a new key replaces it "
+        "when access resumes."
+    )
+    return replace(outcome, detail=f"{outcome.detail.rstrip('.')}. {revocation}")
 
 
 def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
