@@ -38,9 +38,9 @@ from rotator.services.remove.keys import decide_keys
 from rotator.services.remove.plan import TargetRemoval
 from tests.support.engine.harness import FIELD, POLICY, operation, target
 from tests.support.engine.incidents import CUT_OFF, classify_incident
-from tests.unit.engine.customers.payment_shop import DAY, PRICES, Customer, PaymentShop
+from tests.unit.engine.customers.payment_shop import DAY, PLANS, Customer, PaymentShop
 
-LIMIT = PRICES["free"]
+LIMIT = PLANS["free"][0]
 SLOW_POLICY = replace(POLICY, every=20 * DAY, grace=2 * DAY)
 
 

@@ -10,18 +10,27 @@ from typing import Any
 
 from rotator.core.customers.group import CustomerPlan
 from rotator.core.customers.scheduled_settings import append_schedule_step
+from rotator.core.customers.settings import LimitIncrease
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import SafetyThreshold
 from tests.unit.engine.customers.shop import Shop
 
 CUSTOMERS = int(os.environ.get("ROTATOR_CUSTOMERS", "12"))
 DAY = timedelta(days=1)
-PRICES = {"free": 5.0, "pro": 50.0}
+PLANS = {
+    "free": (5.0, "monthly"),
+    "day": (5.0, "daily"),
+    "starter": (5.0, "never"),
+    "pro": (50.0, "monthly"),
+}
 DECISIONS = {
     "free": ["tries", "tries", "upgrades", "buys credit", "renews"],
     "pro": ["upgrades", "downgrades", "cancels", "buys credit from the next month on"],
+    "day": ["upgrades", "downgrades"],
+    "starter": ["upgrades", "buys credit"],
     "credit": ["buys credit"],
 }
+SUPPORT_CASES = ["gets an increase", "switches plans", "switches plans tomorrow", "is suspended"]
 FASTEST = 0.5
 """The most that a customer spends per hour, in US dollars."""
 LATE = timedelta(hours=1 if CUSTOMERS < 100 else 4)
@@ -41,21 +50,31 @@ class Customer:
     ends: datetime | None = None
     credit: float = 0.0
     renews: int | None = None
+    is_suspended: bool = False
+    increase: LimitIncrease | None = None
+    increase_period: str = ""
 
     def plan_at(self, now: datetime) -> str:
         return self.plan if self.then is None or now < self.then[0] else self.then[1]
 
+    def terms_at(self, now: datetime) -> tuple[float, str]:
+        """Return the limit and its period. Forget an increase that has ended by then."""
+        limit, period = PLANS.get(self.plan_at(now), (self.credit, "never"))
+        if self.increase and (self.increase.until <= now or period != self.increase_period):
+            self.increase = None
+        return max(limit, self.increase.limit if self.increase else 0.0), period
+
     def settings(self) -> dict[str, Any]:
         plan = self.plan if self.then is None else append_schedule_step(self.plan, *self.then)
-        state = (
-            "active" if self.ends is None else append_schedule_step("active", self.ends, "ended")
-        )
+        state = "suspended" if self.is_suspended else "active"
+        if self.ends is not None:
+            state = append_schedule_step(state, self.ends, "ended")
         bought = {"limit": self.credit} if "credit" in plan else {}
         return {"state": state, "plan": plan, **bought}
 
 
 class PaymentShop(Shop):
-    """A shop that sells monthly plans, prepaid credit, and billing months that start on any day."""
+    """A shop that sells plans, prepaid credit, and billing months that start on any day."""
 
     def __init__(self, seed: int, customers: int = CUSTOMERS) -> None:
         super().__init__(seed)
@@ -68,7 +87,7 @@ class PaymentShop(Shop):
             self.year.midnight_window = timedelta(minutes=5), timedelta(minutes=20)
         self.year.wants = {f"shop/{name}": pace.uniform(0.01, FASTEST) for name in names}
         self.customers = {name: Customer(name, self.year.now) for name in names}
-        plans = {name: CustomerPlan(price, "monthly") for name, price in PRICES.items()}
+        plans = {name: CustomerPlan(*terms) for name, terms in PLANS.items()}
         self.group = replace(
             self.group,
             plans={**plans, "credit": CustomerPlan(prepaid=True, policy="fast")},
@@ -92,13 +111,35 @@ class PaymentShop(Shop):
     def left(self, customer: Customer) -> float:
         """Return the remainder of what a customer has paid for."""
         now = self.year.now
-        if customer.ends is not None and customer.ends <= now:
+        limit, period = customer.terms_at(now)
+        if self.is_stopped(customer):
             return 0.0
-        if (plan := customer.plan_at(now)) == "credit":
-            return customer.credit - self.spent(customer.name)
-        return PRICES[plan] - self.spent(
-            customer.name, get_limit_period_start("monthly", now).date()
-        )
+        starts = {"daily": now.date(), "monthly": now.date().replace(day=1), "never": date.min}
+        return limit - self.spent(customer.name, starts[period])
+
+    def is_stopped(self, customer: Customer) -> bool:
+        has_ended = customer.ends is not None and customer.ends <= self.year.now
+        return has_ended or customer.is_suspended
+
+    def support(self, customer: Customer, what: str, plan: str = "free") -> None:
+        """Handle one of `SUPPORT_CASES`, or a customer who "is resumed"."""
+        now = self.year.now
+        tomorrow = datetime.combine((now + DAY).date(), time(), UTC)
+        limit, period = customer.terms_at(now)
+        if what == "gets an increase":
+            customer.increase = LimitIncrease(limit + 20.0, tomorrow + 9 * DAY)
+            customer.increase_period = period
+            increases = {customer.name: customer.increase}
+            self.groups.write_settings(self.context, self.group, {customer.name: {}}, increases)
+        elif what == "switches plans":
+            customer.plan, customer.then = plan, None
+        elif what == "switches plans tomorrow":
+            customer.plan, customer.then = customer.plan_at(now), (tomorrow, plan)
+        else:
+            customer.is_suspended = what == "is suspended"
+        customer.changed = now
+        self.done[what] += 1
+        self.write(customer)
 
     def pay(self, customer: Customer, what: str) -> None:
         """Apply a payment event. The resulting state is written now, and again later."""
@@ -126,12 +167,14 @@ class PaymentShop(Shop):
             customer.credit += 20.0
         elif what == "renews":
             customer.plan, customer.then, customer.ends = "credit", None, None
-            customer.credit = self.spent(customer.name) + PRICES["pro"]
+            customer.credit = self.spent(customer.name) + PLANS["pro"][0]
         customer.changed = now
         self.done[what] += 1
         self.again.append((now + rng.uniform(0, 3) * DAY, customer.name))
 
     def write(self, *customers: Customer) -> None:
+        for customer in customers:
+            customer.terms_at(self.year.now)  # An ended increase does not return with its period.
         self.secret.update({customer.name: customer.settings() for customer in customers})
         self.year.harness.vault.put("secret/shop", self.secret)
         self.sync()
@@ -161,5 +204,11 @@ class PaymentShop(Shop):
             if customer.renews is None or decision == "renews":
                 self.pay(customer, decision)
                 self.write(customer)
+        for customer in self.customers.values():
+            if customer.is_suspended and self.rng.random() < 0.5:
+                self.support(customer, "is resumed")
+        customer = self.rng.choice([*self.customers.values()])
+        for case in self.rng.sample(SUPPORT_CASES, 2):
+            self.support(customer, case, self.rng.choice([*PLANS]))
         self.write(*(self.customers[name] for at, name in self.again if at <= now))
         self.again = [(at, name) for at, name in self.again if at > now]

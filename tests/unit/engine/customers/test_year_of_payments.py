@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -21,6 +20,7 @@ from tests.unit.engine.customers.payment_shop import (
     FASTEST,
     LATE,
     SOON,
+    SUPPORT_CASES,
     Customer,
     PaymentShop,
 )
@@ -28,14 +28,10 @@ from tests.unit.engine.customers.payment_shop import (
 DAYS = 365 if FULL else 63
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(7200 if CUSTOMERS < 100 else 0)
-@pytest.mark.full
-def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
-    shop = PaymentShop(seed=int(os.environ.get("ROTATOR_SEED", "1")))
+def watch_spending(shop: PaymentShop) -> list[str]:
+    """Return a list that collects each request whose result contradicts the shop's own record."""
     year = shop.year
     wrong: list[str] = []
-    count: Counter[str] = Counter()
 
     def who(target: Target) -> Customer:
         return shop.customers[target.name.partition("/")[2]]
@@ -47,7 +43,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
 
     def refused(target: Target) -> None:
         customer = who(target)
-        count["refused"] += 1
+        shop.done["refused"] += 1
         if shop.left(customer) > FASTEST and is_followed(customer):
             wrong.append(f"{year.now} {customer} is refused, with {shop.left(customer):.2f} left")
 
@@ -55,17 +51,49 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
         customer = who(target)
         over = -shop.left(customer)
         bound = FASTEST * ((year.longest_poll_gap + INEXACT_FOR) / timedelta(hours=1))
-        if over > bound and is_followed(customer):
+        if (over > bound or shop.is_stopped(customer)) and is_followed(customer):
             wrong.append(f"{year.now} {customer} spends {amount:.2f}, {over:.2f} too much")
 
     year.on_rejection, year.on_spend, year.on_poll = refused, spends, shop.sync
+    return wrong
+
+
+def test_an_increase_survives_only_the_changes_of_plan_that_keep_its_period() -> None:
+    shop = PaymentShop(seed=1, customers=4)
+    year = shop.year
+    year.wants = dict.fromkeys(year.wants, FASTEST)
+    wrong = watch_spending(shop)
+    changes = (
+        ("switches plans", "free"),
+        ("switches plans", "starter"),
+        ("switches plans tomorrow", "day"),
+        ("is suspended",),
+    )
+    for customer, change in zip(shop.customers.values(), changes, strict=True):
+        shop.support(customer, "switches plans", "pro")
+        shop.support(customer, "gets an increase")
+        shop.support(customer, *change)
+    year.run_until(year.now + DAY)
+    shop.support(shop.customers["p3"], "is resumed")
+    year.run_until(year.now + DAY)
+    assert not wrong, wrong[:5]
+    assert all(shop.spent(name) > 4 for name in shop.customers)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(7200 if CUSTOMERS < 100 else 0)
+@pytest.mark.full
+def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
+    shop = PaymentShop(seed=int(os.environ.get("ROTATOR_SEED", "1")))
+    year = shop.year
+    wrong = watch_spending(shop)
     started = year.now
     while year.now < started + DAYS * DAY and not wrong:
         shop.day()
         year.run_until(year.now + DAY, rotate=0.002)
-    print(shop.done, count, year.longest_poll_gap, year.crashes)
+    print(shop.done, year.longest_poll_gap, year.crashes)
     assert not wrong, wrong[:5]
-    assert count["refused"]
+    assert all(shop.done[case] for case in ("refused", "is resumed", *SUPPORT_CASES))
     assert all(shop.done[decision] for some in DECISIONS.values() for decision in some)
 
 
