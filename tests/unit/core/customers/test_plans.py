@@ -84,6 +84,15 @@ def test_the_next_key_gets_the_new_plans_guardrail_unless_one_was_attached_manua
     ), "then the key keeps what it has"
 
 
+def test_a_plan_without_a_guardrail_keeps_the_groups():
+    group = replace(SOLD, key=replace(SOLD.key, guardrail="eu"))
+    assert group.resolve_key_settings(Customer(AccessState.ACTIVE, NOW, "pro")).guardrail == "eu"
+
+
+def test_a_customer_who_was_stored_without_a_period_has_the_groups():
+    assert GROUP.resolve_period(Customer(AccessState.ACTIVE, NOW, limit=7.0)) == "monthly"
+
+
 def test_a_plans_new_limit_applies_to_all_its_customers() -> None:
     before = sync_in_order(
         {"acme": {"plan": "pro"}, "lost": {"plan": "pro"}, "beta": {"plan": "free"}}

@@ -245,6 +245,35 @@ def test_stops_are_counted_over_a_day() -> None:
     assert not later.deferred_stops
 
 
+def suspend_first(count):
+    return MANY | {f"c{number}": {"state": "suspended"} for number in range(count)}
+
+
+@pytest.mark.parametrize("approval", [{"release_deferred": True}, {"exempt_ids": ["c0"]}])
+def test_a_stop_that_an_operator_has_confirmed_no_longer_counts(approval):
+    stopped = sync_in_order(MANY, suspend_first(3)).roster
+    confirmed = sync_roster(GROUP, stopped, suspend_first(3), NOW + DAY / 4, **approval).roster
+    assert not sync_roster(GROUP, confirmed, suspend_first(4), NOW + DAY / 2).deferred_stops
+
+
+def test_a_scheduled_suspension_counts_as_a_stop_even_if_it_is_temporary():
+    pause = {"state": "active until 2026-07-01 then suspended until 2026-08-01 then active"}
+    assert sync_in_order(MANY, dict.fromkeys(MANY, pause)).deferred_stops == tuple(MANY)
+
+
+@pytest.mark.parametrize("entry", [{"state": "ended"}, {"state": "suspended", "limit": "much"}])
+def test_neither_a_repeat_nor_an_invalid_entry_changes_an_end(entry):
+    ended = {"acme": {"state": "ended"}}
+    assert sync_in_order(ended, {"acme": entry}).roster == sync_in_order(ended).roster
+
+
+def test_an_id_that_looks_like_a_key_is_refused_only_for_a_new_customer():
+    name = "sk-or-v1-" + "0" * 64
+    assert not sync_in_order({name: {}}).roster.customers
+    known = Roster({name: sync_in_order({"acme": {}}).roster.customers["acme"]})
+    assert sync_roster(GROUP, known, {name: {"limit": 7}}, NOW).roster.customers[name].limit == 7
+
+
 @pytest.mark.parametrize("limit", [0, 0.01, 0.99])
 def test_a_limit_near_zero_counts_as_a_stop(limit: float) -> None:
     low = {name: {"limit": limit} for name in MANY}

@@ -15,10 +15,12 @@ from rotator.core.ledger.edits import (
     ReleaseClaim,
     set_hold,
 )
-from rotator.core.ledger.model import ClaimKind
+from rotator.core.ledger.model import ClaimKind, Deactivation, RetirementPolicy
 from rotator.core.model.actions import (
     Action,
+    DeactivateKey,
     DeleteOldKey,
+    DeliverKey,
     DisableOldKey,
     EnableServedKey,
     FenceSecret,
@@ -27,12 +29,15 @@ from rotator.core.model.actions import (
     RotateKey,
     SetKeyLimit,
     UpdateLedger,
+    WithdrawField,
 )
+from rotator.core.model.application_files import ObservedFile
 from rotator.core.model.request import OperatorRequest
-from rotator.core.model.snapshot import ObservedLedger, Snapshot
+from rotator.core.model.snapshot import ObservedLedger, PeerEntry, Snapshot, UnmanagedRef
+from rotator.core.planner import invariants
 from rotator.core.planner.invariants import assert_invariants
 from rotator.core.reasons import Reason
-from rotator.core.target import KeySettings
+from rotator.core.target import AccessState, DeadlineAction, KeySettings
 from rotator.errors import InvariantViolationError
 from tests.support.samples.builders import (
     DAY,
@@ -43,6 +48,7 @@ from tests.support.samples.builders import (
     MINUTE,
     NONCE,
     NOW,
+    OTHER_PATH,
     PATH,
     TIMEOUT,
     A,
@@ -53,6 +59,7 @@ from tests.support.samples.builders import (
     key_lookups,
     ledger,
     observed_secret,
+    policy,
     quarantined,
     retirement_fields,
     retiring,
@@ -97,6 +104,31 @@ def with_foreign_value(base: Snapshot) -> Snapshot:
     return with_ledger(base, served=None, foreign=FOREIGN)
 
 
+def with_peer_leak(base: Snapshot, key: str) -> Snapshot:
+    """Return the snapshot with another ledger that marks the key as leaked."""
+    leaked = retiring(key, Reason.COMPROMISED)
+    peer = PeerEntry(target(name="payroll"), leaked, RetirementPolicy.from_policy(policy()))
+    return replace(base, peer_entries={key: (peer,)})
+
+
+def deactivate(key: str | None) -> DeactivateKey:
+    return DeactivateKey(claim(ClaimKind.DISABLE, key=key))
+
+
+WITHDRAW = WithdrawField(FENCE.claim)
+LEAKED = with_ledger(IDLE, served=served(compromised=True))
+YOUNG = with_ledger(IDLE, served=served(published_at=NOW - MINUTE))
+SUSPENDED = with_ledger(CAN_ROLL_BACK, paused=Deactivation(Reason.SUSPENDED, NOW))
+ENDED = replace(
+    with_ledger(OLD, paused=Deactivation(Reason.ENDED, NOW)),
+    target=target(access=AccessState.ENDED),
+)
+OLD_LEAKED = with_retiring_key(OLD, **retirement_fields(Reason.COMPROMISED))
+RETIRED = with_retiring_key(OLD, since=NOW, **retirement_fields(Reason.RETIRED))
+UNMANAGED = {B: (UnmanagedRef(OTHER_PATH),)}
+IN_FILE = replace(OLD, files=(ObservedFile("/app/.env", frozenset({B})),))
+SPENDING = replace(OLD, lookups=key_lookups(issued(B, usage=2.0)))
+FORCING = target(policy=policy(then=DeadlineAction.DISABLE))
 FIVE = KeyLimit(5.0, None, include_byok=False)
 LIMITED = replace(IDLE, target=target(key=KeySettings(limit=5.0)))
 PAYROLL = {B: frozenset({"payroll"})}
@@ -164,7 +196,7 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ),
     (
         "a rotation for its age right after the last one",
-        with_ledger(IDLE, served=served(published_at=NOW - MINUTE)),
+        YOUNG,
         ROTATE,
         "younger than any schedule allows",
     ),
@@ -182,7 +214,37 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
         UpdateLedger(AbandonAttempt(NONCE)),
         "only after a fence",
     ),
+    (
+        "an unread promotion behind a fence",
+        EXPIRED,
+        RecoverClaim(claim(), PromoteKey(served(B)), fence=True),
+        "was seen to hold",
+    ),
+    # Deactivated targets.
+    ("a suspended target rotated", SUSPENDED, ROTATE, "no key of a deactivated target"),
+    ("a suspended target rolled back", SUSPENDED, ROLL_BACK, "no key of a deactivated target"),
+    ("a suspended key enabled", SUSPENDED, EnableServedKey(A), "no key of a deactivated target"),
+    ("an active target's key disabled", IDLE, deactivate(A), "only if the target is deactivated"),
+    ("an unknown key deactivated", SUSPENDED, deactivate(C), "only a key of the target"),
+    (
+        "a shared key deactivated",
+        replace(SUSPENDED, served_by_peers=PAYROLL),
+        deactivate(B),
+        "another target",
+    ),
+    ("a suspended target's field removed", SUSPENDED, WITHDRAW, "a target that has ended"),
+    ("an unrecorded end", with_ledger(ENDED, paused=None), WITHDRAW, "a target that has ended"),
+    # Leaked keys.
+    ("a leaked key enabled", LEAKED, EnableServedKey(A), "leaked is not enabled"),
+    ("another key enabled after a leak", LEAKED, EnableServedKey(B), "only a served key"),
+    ("a peer's leak enabled", with_peer_leak(IDLE, A), EnableServedKey(A), "leaked is not enabled"),
+    ("a leaked key delivered", LEAKED, DeliverKey(A), "leaked is not delivered"),
+    ("a peer's leak delivered", with_peer_leak(IDLE, A), DeliverKey(A), "leaked is not delivered"),
+    ("a peer's leak served again", with_peer_leak(CAN_ROLL_BACK, B), ROLL_BACK, "this key leaked"),
     # The served key.
+    ("an old key delivered", OLD, DeliverKey(B), "only the served key"),
+    ("a delivery without a key", with_foreign_value(IDLE), DeliverKey(A), "only the served key"),
+    ("a limit without a ledger", without_ledger(), SetKeyLimit(A, FIVE), "the target's own keys"),
     ("an old key enabled", OLD, EnableServedKey(B), "only a served key is enabled"),
     ("an unknown key enabled", IDLE, EnableServedKey(C), "only a served key is enabled"),
     ("an unknown key's limit", LIMITED, SetKeyLimit(C, FIVE), "the target's own keys"),
@@ -278,6 +340,15 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
         "only an enabled key is published",
     ),
     # Removals.
+    (
+        "an unmanaged field has it, and only another key leaked",
+        replace(with_ledger(OLD, served=served(compromised=True)), unmanaged_refs=UNMANAGED),
+        DISABLE_B,
+        "another target",
+    ),
+    ("untracked keys", with_ledger(OLD, unexplained=(C,)), DISABLE_B, "a copy of the ledger"),
+    ("a file has it", IN_FILE, DISABLE_B, "a known file has the key"),
+    ("a recreated secret", with_retiring_key(OLD, secret_recreated=True), DISABLE_B, "recreated"),
     (
         "the served key",
         IDLE,
@@ -406,6 +477,57 @@ KEPT: list[tuple[str, Snapshot, Action | None]] = [
         with_ledger(IDLE, served=served(published_at=NOW + DAY)),
         ROTATE,
     ),
+    (
+        "a young key rotated after a leak",
+        YOUNG,
+        replace(ROTATE, claim=claim(reason=Reason.COMPROMISED)),
+    ),
+    (
+        "a newly adopted key rotated",
+        with_ledger(IDLE, served=served(published_at=NOW, claimed_at=None)),
+        ROTATE,
+    ),
+    ("a rotation without a served key", with_ledger(IDLE, served=None), ROTATE),
+    (
+        "a claim released without a live version",
+        replace(EXPIRED, secret=DELETED),
+        RecoverClaim(claim(), ReleaseClaim()),
+    ),
+    ("a delivery under a claim", LIVE, DeliverKey(A)),
+    ("a suspended key disabled", SUSPENDED, deactivate(A)),
+    ("an ended target's field removed", ENDED, WITHDRAW),
+    (
+        "an ended target without a live version",
+        replace(with_ledger(ENDED, served=None), secret=DELETED),
+        DISABLE_B,
+    ),
+    (
+        "a disable while the secret has another key",
+        replace(OLD, secret=observed_secret(3, A)),
+        DISABLE_B,
+    ),
+    (
+        "a leaked key in an unmanaged field",
+        replace(OLD_LEAKED, unmanaged_refs=UNMANAGED),
+        DISABLE_B,
+    ),
+    ("a leaked key under a foreign value", with_foreign_value(OLD_LEAKED), DISABLE_B),
+    ("a retired key despite untracked keys", with_ledger(RETIRED, unexplained=(C,)), DISABLE_B),
+    (
+        "an expired key that has spent and is in a file",
+        replace(IN_FILE, lookups=key_lookups(issued(B, usage=2.0, expires_at=NOW - HOUR))),
+        DISABLE_B,
+    ),
+    (
+        "a spending key at a forced deadline",
+        replace(with_retiring_key(SPENDING, since=NOW - 9 * DAY), target=FORCING),
+        DISABLE_B,
+    ),
+    (
+        "a limit beside an exempt key",
+        with_ledger(LIMITED, retiring=(retiring(limit_kept=True),)),
+        SetKeyLimit(A, FIVE),
+    ),
     ("a fence", IDLE, FENCE),
     ("a rollback", CAN_ROLL_BACK, ROLL_BACK),
     (
@@ -440,3 +562,15 @@ def test_an_action_that_keeps_every_invariant_passes(
     observed: Snapshot, change: Action | None
 ) -> None:
     assert_invariants(observed, change)
+
+
+@pytest.mark.parametrize(
+    "observed",
+    [replace(SPENDING, target=FORCING), with_retiring_key(SPENDING, since=NOW - 9 * DAY)],
+    ids=["before a forced deadline", "after a deadline that forces nothing"],
+)
+def test_new_spending_prevents_a_disable_even_if_the_drain_overlooks_it(observed, monkeypatch):
+    drained = invariants.compute_stage_with_peers(OLD, retiring(), issued(B))
+    monkeypatch.setattr(invariants, "compute_stage_with_peers", lambda *_: drained)
+    with pytest.raises(InvariantViolationError, match="its spending differs"):
+        assert_invariants(observed, DISABLE_B)

@@ -11,10 +11,16 @@ from rotator.core.keys.marker import KeyMarker
 from rotator.core.ledger.model import KeyTerms
 from rotator.core.model.actions import NeedKeyLookup, UpdateLedger
 from rotator.core.model.snapshot import KeyLookupResult
-from rotator.core.spending.exemptions import EndExemptions, plan_exemption_end
+from rotator.core.spending.exemptions import (
+    ConfirmLimit,
+    EndExemptions,
+    needs_exemption,
+    plan_exemption_end,
+)
 from rotator.core.target import SecretRef
 from tests.support.samples.builders import NOW, A, B, ledger, retiring, served
-from tests.unit.core.spending.builders import key, listing_snapshot
+from tests.support.tables import cases
+from tests.unit.core.spending.builders import MONTHLY, key, limit_changes, listing_snapshot
 
 EXEMPT = {"limit_kept": True, "minted_by_us": False}
 OTHER_FIELD = SecretRef("secret/other", "KEY")
@@ -71,3 +77,44 @@ STILL_EXEMPT = {
 @pytest.mark.parametrize("case", STILL_EXEMPT)
 def test_other_keys_stay_exempt(case):
     assert plan_exemption_end(STILL_EXEMPT[case]) is None
+
+
+@cases(
+    ("name", "record", "adopted", "is_exempt"),
+    {
+        "borrowed": ("app", {"borrowed": True}, key(A, 1.0), True),
+        "rotator's own": ("app", {"minted_by_us": True}, key(A, 30.0), False),
+        "unknown spending": ("app", {}, key(A, None), False),
+        "an application's stopped key": ("app", {}, key(A, 30.0, limit_remaining=0), True),
+        "a customer's stopped key": ("shop/a", {}, key(A, 30.0, limit_remaining=0), False),
+        "a customer's key that works again tomorrow": (
+            "shop/a",
+            {},
+            key(A, 30.0, limit_remaining=0, limit_reset="daily"),
+            True,
+        ),
+    },
+)
+def test_which_adopted_key_keeps_its_own_limit(name, record, adopted, is_exempt):
+    observed = observe(adopted, stored=ledger(), name=name)
+    entry = served(**{"minted_by_us": False} | record)
+    assert needs_exemption(observed, entry, adopted) is is_exempt
+
+
+def test_a_confirmed_limit_ends_an_applications_exemption():
+    stored = ConfirmLimit(A, MONTHLY).apply(ledger(served=served(**EXEMPT)))
+    observed = observe(key(A, 30.0), stored=stored, name="app")
+    assert plan_exemption_end(observed).action == UpdateLedger(EndExemptions(frozenset({A})))
+    assert plan_exemption_end(replace(observed, may_read_values=False)) is None
+
+
+@pytest.mark.parametrize("entry", [None, served(**EXEMPT)])
+def test_the_end_of_an_old_keys_exemption_leaves_the_served_key_alone(entry):
+    assert EndExemptions(frozenset({B})).apply(ledger(served=entry)).served == entry
+
+
+@pytest.mark.parametrize(("limit", "changes"), [(0.0, {}), (90.0, {A: 20})])
+def test_the_successor_of_an_exempt_key_keeps_only_a_limit_of_zero(limit, changes):
+    keys = key(A, 0.0, limit), key(B, 30.0, 500.0, name="tenant")
+    observed = observe(*keys, stored=with_old_key().ledger)
+    assert limit_changes(replace(observed, lookups={})) == changes
