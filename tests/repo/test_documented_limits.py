@@ -38,6 +38,7 @@ CONSTANTS = {
     "customers whom `status`, `plan` and `check` look at individually": "rotator.services.customers.group_summary.MAX_CUSTOMER_LOOKUPS",
     "response from Vault, such as a secret version or a ledger": "rotator.adapters.vault.connection.MAX_RESPONSE_BYTES",
     "a secret's file in the embedded store, with all its variables": "rotator.core.secret_size.MAX_SECRET_BYTES",
+    "variables in that file": "rotator.core.secret_size.MAX_SECRET_ENTRIES",
     "versions of a secret or ledger that the store keeps": "rotator.adapters.embedded.versions.KEPT_VERSIONS",
     "a file in `files` or `imported_from`": "rotator.adapters.application_files.MAX_FILE_BYTES",
     "secret versions that `rollback` searches": "rotator.core.planner.rollback.MAX_ROLLBACK_VERSIONS",
@@ -62,6 +63,8 @@ CONSTANTS = {
     "output of a hook": "rotator.adapters.hooks._MAX_OUTPUT_BYTES",
     "keys in a file that `add` reads": "rotator.services.add.key_files._MAX_KEYS_IN_FILE",
     "connections to the status page and metrics": "rotator.web.server.MAX_CONNECTIONS",
+    "duration of such a connection": "rotator.web.server.MAX_CONNECTION_SECONDS",
+    "URL and headers of an HTTP request": "h11._connection.DEFAULT_MAX_INCOMPLETE_EVENT_SIZE",
 }
 
 
