@@ -110,6 +110,10 @@ class Year:
             name: report for name, report in self._reports.items() if name in unchanged
         }
 
+    def request_resync(self) -> None:
+        """Make the daemon resync instead of its next poll."""
+        self._reports = {}
+
     def fault(self, service: str, name: str, is_write: bool) -> Kind | None:
         """Crash the process at random before or after a call, most often at OpenRouter writes."""
         if not self.crash_rate:  # A draw would make the scenario depend on the number of calls.

@@ -72,3 +72,7 @@ def test_a_period_that_is_unknown_or_about_to_be_corrected_ends_no_warning(setti
     stored = ledger(warned=replace(DAILY_WARNING, reset="monthly"))
     served = key(A, 1.0, limit_reset=None, limits_known=is_known)
     assert settle(served, settings, stored).ledger == stored
+
+
+def test_a_byok_warning_stays_while_the_key_is_not_observed():
+    assert build_byok_alerts(listing_snapshot(stored_ledger=ledger(byok_warned=LIFETIME_WARNING)))

@@ -211,3 +211,16 @@ def test_a_customer_whom_a_stale_list_lacks_keeps_the_credit_that_follows_a_temp
         vault.put("secret/shop", fields)
         registry.sync(context)
     assert vault.current("secret/shop")["beta"]["limit"] == 40
+
+
+def test_a_refused_top_up_does_not_delay_the_end_of_an_increase():
+    vault, context = vault_and_context()
+    registry = CustomerRegistry([PREPAID], writable=True)
+    vault.put("secret/shop", {"acme": {"plan": "pro"}, "beta": {"plan": "credit", "limit": 600}})
+    registry.sync(context)
+    increase = LimitIncrease(100.0, context.clock.now() + MINUTE)
+    registry.write_settings(context, PREPAID, {"acme": {}}, {"acme": increase})
+    for expected in (100, 50):
+        registry.sync(context)
+        assert limits(registry) == {expected}
+        context.clock.advance(2 * MINUTE)
