@@ -13,7 +13,7 @@ from rotator.core.customers.scheduled_settings import append_schedule_step
 from rotator.core.customers.settings import LimitIncrease
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import SafetyThreshold
-from tests.unit.engine.customers.shop import Shop
+from tests.unit.engine.customers.shop import MOST, Shop
 
 CUSTOMERS = int(os.environ.get("ROTATOR_CUSTOMERS", "12"))
 DAY = timedelta(days=1)
@@ -62,7 +62,8 @@ class Customer:
         limit, period = PLANS.get(self.plan_at(now), (self.credit, "never"))
         if self.increase and (self.increase.until <= now or period != self.increase_period):
             self.increase = None
-        return max(limit, self.increase.limit if self.increase else 0.0), period
+        limit = max(limit, self.increase.limit if self.increase else 0.0)
+        return (min(limit, MOST) if self.plan_at(now) in PLANS else limit), period
 
     def settings(self) -> dict[str, Any]:
         plan = self.plan if self.then is None else append_schedule_step(self.plan, *self.then)
@@ -127,6 +128,8 @@ class PaymentShop(Shop):
         tomorrow = datetime.combine((now + DAY).date(), time(), UTC)
         limit, period = customer.terms_at(now)
         if what == "gets an increase":
+            if customer.plan_at(now) in PLANS and limit + 20.0 > MOST:
+                return  # Only prepaid credit may exceed the cap.
             customer.increase = LimitIncrease(limit + 20.0, tomorrow + 9 * DAY)
             customer.increase_period = period
             increases = {customer.name: customer.increase}
