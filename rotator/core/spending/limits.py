@@ -445,6 +445,9 @@ def plan_limits(snapshot: Snapshot) -> Plan | None:
             ledger.find_retiring_key(key_hash) and snapshot.unmanaged_refs.get(key_hash)
         )  # an old key that is still in use outside this configuration
     ]
+    missing_lookups = tuple(
+        NeedKeyLookup(key_hash) for key_hash, lookup in lookups.items() if lookup is None
+    )
     for key in sorted(adjustable, key=lambda key: inf if key.limit is None else key.limit):
         limit = budget.compute_key_limit(key)
         if limit.matches_key(key):
@@ -452,10 +455,25 @@ def plan_limits(snapshot: Snapshot) -> Plan | None:
         if key.limit == 0 and find_counted_exempt_keys(snapshot):
             continue  # An exempt key has spent the limit. Otherwise its exemption would have ended.
         reason = Reason.LIMIT_SPENT if budget.is_exhausted() else Reason.LIMIT_DIFFERS
-        missing_lookups = tuple(
-            NeedKeyLookup(key_hash) for key_hash, lookup in lookups.items() if lookup is None
-        )
         if missing_lookups:
             return Plan(reason, needs=missing_lookups)
         return Plan(reason, SetKeyLimit(key.hash, limit), urgent=budget.is_exhausted())
+    # The listing lacks a key that was deleted, or whose limit was just set. Without that key, the
+    # other keys would be neither stopped at the limit nor enabled after a higher limit.
+    if missing_lookups and not budget.is_exhausted() and _is_recorded_as_spent(snapshot, budget):
+        reason = Reason.OVER_LIMIT if ledger.paused else Reason.LIMIT_SPENT
+        return Plan(reason, needs=missing_lookups)
     return None
+
+
+def _is_recorded_as_spent(snapshot: Snapshot, budget: Budget) -> bool:
+    """Return whether the ledger shows that the target is stopped at its limit."""
+    deactivation = snapshot.ledger.paused
+    if deactivation is not None:
+        return deactivation.why is Reason.OVER_LIMIT
+    warning = snapshot.ledger.warned
+    if warning is None:
+        return False
+    reset = budget.limit.reset
+    since = get_limit_period_start(reset, snapshot.earliest_now) if reset else None
+    return (warning.share, warning.limit, warning.since) == (100, budget.limit_amount, since)

@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from rotator.core.keys.model import SpendCounters
-from rotator.core.ledger.model import Deactivation
+from rotator.core.ledger.model import Deactivation, LimitWarning
+from rotator.core.model.actions import NeedKeyLookup
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import UnmanagedRef
 from rotator.core.reasons import Reason
@@ -103,3 +104,29 @@ def test_an_unobserved_key_does_not_keep_a_resumed_target_disabled():
     observed = listing_snapshot(settings=replace(MONTHLY, over_limit=OverLimitAction.DISABLE))
     suspended = with_ledger(observed, paused=Deactivation(Reason.SUSPENDED, NOW))
     assert not should_deactivate_for_limit(suspended)
+
+
+SPENT = LimitWarning(100, 20.0, 20.0, "monthly", NOW.replace(day=1, hour=0))
+
+
+@cases(
+    ("record", "spent", "is_looked_up"),
+    {
+        "a disabled key may work again": (
+            {"paused": Deactivation(Reason.OVER_LIMIT, NOW)},
+            9,
+            True,
+        ),
+        "another key may have to be stopped": ({"warned": SPENT}, 9, True),
+        "the listed key has spent the limit": ({"warned": SPENT}, 20, False),
+        "no warning": ({}, 9, False),
+        "a lower threshold": ({"warned": replace(SPENT, share=90)}, 9, False),
+        "another limit": ({"warned": replace(SPENT, limit=5.0)}, 9, False),
+        "another period": ({"warned": replace(SPENT, since=None)}, 9, False),
+    },
+)
+def test_an_unlisted_key_is_looked_up_if_a_stop_depends_on_it(record, spent, is_looked_up):
+    observed = with_ledger(listing_snapshot(key(A, spent)), **record)
+    plan = plan_limits(observed)
+    assert (plan and plan.needs) == ((NeedKeyLookup(B),) if is_looked_up else None)
+    assert plan_limits(replace(observed, lookups=key_lookups(gone=(B,)))) is None
