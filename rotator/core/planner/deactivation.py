@@ -32,7 +32,7 @@ from rotator.core.planner.retirement import (
 )
 from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import compute_deactivation, compute_desired_state
-from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.spending.exemptions import plan_exemption_end
 from rotator.core.spending.limits import plan_limits

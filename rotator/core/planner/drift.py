@@ -52,7 +52,7 @@ from rotator.core.planner.recovery import list_intermediate_versions, request_va
 from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import check_access_expired, check_too_many_invalid_keys
 from rotator.core.rules.desired_state import compute_desired_state, is_compromised
-from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.scheduling.schedule import get_rotation_period
 from rotator.core.spending.exemptions import needs_exemption
 from rotator.core.target import AccessState, OnDisabledAction

@@ -59,11 +59,8 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, PeerEntry, Snapshot
 from rotator.core.reasons import SCHEDULED_REASONS, Reason
-from rotator.core.rules.drain import (
-    RetirementStage,
-    compute_stage_with_peers,
-    get_retirement_policy,
-)
+from rotator.core.rules.drain import RetirementStage, compute_stage_with_peers
+from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.scheduling.schedule import get_min_rotation_age
 from rotator.core.target import AccessState, DeadlineAction
 from rotator.errors import InvariantViolationError

@@ -15,8 +15,8 @@ from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.actions import Action, DisableOldKey, Finding, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.rules.drain_activity import is_use_after
+from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.rules.spending_readings import (
     apply_reading,
     is_idleness_expected,

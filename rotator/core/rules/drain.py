@@ -16,6 +16,7 @@ from enum import StrEnum
 
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
+from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain_activity import (
@@ -24,6 +25,8 @@ from rotator.core.rules.drain_activity import (
     is_known_by_day,
     round_up_to_listed_days,
 )
+from rotator.core.rules.first_rotation import find_proof_deadline
+from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.rules.spending_readings import (
     apply_reading,
     compute_spending_drained_time,
@@ -32,6 +35,9 @@ from rotator.core.rules.spending_readings import (
 )
 from rotator.core.rules.switching import is_awaiting_switch
 from rotator.core.target import DeadlineAction, DrainEvidence
+
+_PROOF_CHECK_INTERVAL = timedelta(hours=12)
+"""Key listings show new spending, so only the key's activity needs further drain checks."""
 
 
 class RetirementStage(StrEnum):
@@ -309,13 +315,6 @@ def _get_spending_evidence_start(entry: RetiringKey, policy: RetirementPolicy) -
     return None if since is None else max(since, entry.since + policy.grace)
 
 
-def get_retirement_policy(snapshot: Snapshot) -> RetirementPolicy:
-    """Return the configured retirement policy, or the ledger's copy for an unconfigured target."""
-    if snapshot.target.is_configured:
-        return RetirementPolicy.from_policy(snapshot.target.policy)
-    return snapshot.ledger.policy
-
-
 def compute_stage_with_peers(
     snapshot: Snapshot, entry: RetiringKey, lookup: IssuedKey | None = None
 ) -> RetirementProgress:
@@ -408,3 +407,18 @@ def _wait_order(progress: RetirementProgress) -> tuple[bool, bool, float]:
         RetirementStage.DELETE,
     )
     return not is_due, progress.until is None, progress.until.timestamp() if progress.until else 0.0
+
+
+def postpone_drain_check(
+    snapshot: Snapshot, entry: RetiringKey, desired: DesiredState
+) -> DesiredState:
+    """Return an old key's next step, with fewer drain checks while the key waits for proof."""
+    deadline = find_proof_deadline(snapshot, entry)
+    if deadline is None or desired.state is not KeyState.UNCHANGED:
+        return desired
+    if is_emergency(snapshot.request):
+        return replace(desired, until=None)  # The check would only delay the revocation.
+    if desired.why is not Reason.STILL_USED or desired.until is None or entry.looked_at is None:
+        return desired
+    next_check = min(deadline, entry.looked_at + _PROOF_CHECK_INTERVAL)
+    return replace(desired, until=max(desired.until, next_check))

@@ -9,16 +9,13 @@ finding, and is the last check before a routine disable, where it can hide no ot
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import datetime, timedelta
 
 from rotator.core.ledger.model import RetiringKey
-from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.reasons import Reason
-from rotator.core.rules.drain import DesiredState, KeyState, get_retirement_policy
 from rotator.core.rules.drain_activity import ACTIVITY_INTERVAL
 from rotator.core.rules.known_files import is_known_invalid
+from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.rules.switching import is_awaiting_switch, was_newer_key_used
 
 _MAX_WAIT = timedelta(days=8)
@@ -26,9 +23,6 @@ _MAX_WAIT = timedelta(days=8)
 
 _MIN_GRACE = timedelta(days=1)
 """A shorter grace period says that the application is never idle, or that this is a trial."""
-
-_CHECK_INTERVAL = timedelta(hours=12)
-"""Key listings show new spending, so only the key's activity needs further drain checks."""
 
 
 def find_proof_deadline(snapshot: Snapshot, entry: RetiringKey) -> datetime | None:
@@ -49,21 +43,6 @@ def find_proof_deadline(snapshot: Snapshot, entry: RetiringKey) -> datetime | No
     if snapshot.earliest_now >= deadline or was_newer_key_used(snapshot, entry):
         return None
     return deadline
-
-
-def postpone_drain_check(
-    snapshot: Snapshot, entry: RetiringKey, desired: DesiredState
-) -> DesiredState:
-    """Return an old key's next step, with fewer drain checks while the key waits for proof."""
-    deadline = find_proof_deadline(snapshot, entry)
-    if deadline is None or desired.state is not KeyState.UNCHANGED:
-        return desired
-    if is_emergency(snapshot.request):
-        return replace(desired, until=None)  # The check would only delay the revocation.
-    if desired.why is not Reason.STILL_USED or desired.until is None or entry.looked_at is None:
-        return desired
-    next_check = min(deadline, entry.looked_at + _CHECK_INTERVAL)
-    return replace(desired, until=max(desired.until, next_check))
 
 
 def describe_proof_wait(snapshot: Snapshot, entry: RetiringKey) -> str:

@@ -18,8 +18,8 @@ from rotator.core.model.actions import Finding
 from rotator.core.model.application_files import FILE_MISSING, ObservedFile
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.rules.old_keys import describe_expiry
 from rotator.core.rules.removal import is_retired_by_removal
-from rotator.core.rules.switching import describe_expiry
 
 
 def list_keys_in_file(ledger: Ledger, file: ObservedFile) -> tuple[ServedKey | RetiringKey, ...]:

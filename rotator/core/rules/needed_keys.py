@@ -12,7 +12,7 @@ from datetime import timedelta
 from rotator.core.ledger.model import RemovalMode, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.cut_off import has_any_newer_key_spent
-from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.spending_readings import READINGS_PER_WAIT, apply_reading
 from rotator.core.rules.switching import was_used_late

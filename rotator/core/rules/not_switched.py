@@ -8,21 +8,16 @@ from rotator.core.ledger.model import RemovalMode, RetiringKey
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.rules.known_files import (
     check_known_copy,
     check_source_file_unreadable,
     is_known_invalid,
 )
+from rotator.core.rules.old_keys import describe_expiry, get_retirement_policy
 from rotator.core.rules.removal import is_kept_by_removal, is_retired_by_removal
 from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
-from rotator.core.rules.switching import (
-    LATE_USE_REPORTED_FOR,
-    describe_expiry,
-    explain_late_use,
-    was_used_late,
-)
+from rotator.core.rules.switching import LATE_USE_REPORTED_FOR, explain_late_use, was_used_late
 
 
 def find_routine_disable_blocker(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:

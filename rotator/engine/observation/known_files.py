@@ -9,7 +9,7 @@ from dataclasses import replace
 from rotator.core.ledger.model import RemovalMode
 from rotator.core.model.application_files import DeliveryRecord, ObservedFile
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.rules.removal import is_retired_by_removal
 from rotator.core.target import Target
 from rotator.engine.context import Context, log

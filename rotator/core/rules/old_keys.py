@@ -1,0 +1,22 @@
+"""The policy and the expiry of an old key, which the drain and the rules below it share."""
+
+from __future__ import annotations
+
+from rotator.core.ledger.model import RetirementPolicy, RetiringKey
+from rotator.core.model.snapshot import Snapshot
+
+
+def get_retirement_policy(snapshot: Snapshot) -> RetirementPolicy:
+    """Return the configured retirement policy, or the ledger's copy for an unconfigured target."""
+    if snapshot.target.is_configured:
+        return RetirementPolicy.from_policy(snapshot.target.policy)
+    return snapshot.ledger.policy
+
+
+def describe_expiry(snapshot: Snapshot, entry: RetiringKey) -> str:
+    """Return a space and a sentence about an old key's coming expiry, or "" if it has none."""
+    if entry.expires_at is None or entry.expires_at <= snapshot.earliest_now:
+        return ""
+    return (
+        f" The old key expires on {entry.expires_at:%Y-%m-%d at %H:%M} UTC, even if it is in use."
+    )
