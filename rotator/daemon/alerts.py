@@ -37,7 +37,7 @@ from rotator.core.planner.mass_replacement import (
 from rotator.core.planner.outages import OutageKind, leaves_no_usable_key
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason
-from rotator.core.rules.unused_key import build_unused_key_alerts
+from rotator.core.rules.switching.findings import build_unused_key_alerts
 from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.byok import build_byok_alerts
 from rotator.core.spending.limit_alerts import build_limit_alert

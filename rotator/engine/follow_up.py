@@ -25,13 +25,13 @@ from rotator.core.planner.incidents import find_incident
 from rotator.core.planner.key_warnings import list_key_warnings
 from rotator.core.planner.rotation import find_predecessor
 from rotator.core.reasons import Reason
-from rotator.core.rules.cut_off import (
+from rotator.core.rules.switching.evidence import list_newer_old_keys
+from rotator.core.rules.switching.losses import (
     build_reported_edit,
     check_cut_off,
     check_unused_successor,
     find_key_disabled_in_use,
 )
-from rotator.core.rules.switching import list_newer_old_keys
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.limits import record_accepted_limits, record_expected_limits

@@ -73,7 +73,7 @@ class HookResult:
 
 @dataclass(frozen=True, slots=True)
 class UseHistory:
-    """When the application has used its keys (`rotator.core.rules.unused_key`).
+    """When the application has used its keys (`rotator.core.rules.switching.findings`).
 
     Attributes:
         key: the hash of the last served key that was seen to spend.

@@ -5,7 +5,7 @@ once for a newly served key, and may run again after a crash.
 
 rotator does not fight other writers. After a delivery, it writes a file again only if the file's
 key no longer works. An old key that is written back and still works stays in the file, where it
-keeps that key enabled (`rotator.core.rules.not_switched`).
+keeps that key enabled (`rotator.core.rules.switching.findings`).
 
 `rotator.core.rules.hook_order` decides which hooks a failure stops, and
 `rotator.core.rules.delivery_retries` how often a step is repeated.
@@ -53,8 +53,8 @@ from rotator.core.rules.known_files import (
     list_keys_in_file,
     select_delivery_files,
 )
-from rotator.core.rules.needed_keys import list_needed_old_keys
 from rotator.core.rules.renames import check_detached_hooks
+from rotator.core.rules.switching.losses import list_needed_old_keys
 from rotator.core.target import HookEvent, HookInfo
 
 

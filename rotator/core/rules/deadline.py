@@ -16,10 +16,10 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import check_no_live_version
 from rotator.core.rules.known_files import is_known_invalid
-from rotator.core.rules.not_switched import find_routine_disable_blocker
 from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.rules.removal import is_failed_addition, is_kept_by_removal, is_retired_by_removal
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
+from rotator.core.rules.switching.findings import find_routine_disable_blocker
 from rotator.core.scheduling.windows import find_next_opening
 
 CLOSED_WINDOW_CAUSE = "The policy's `windows` or `blackouts` do not allow disabling it now."

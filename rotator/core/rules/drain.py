@@ -25,7 +25,6 @@ from rotator.core.rules.drain_activity import (
     is_known_by_day,
     round_up_to_listed_days,
 )
-from rotator.core.rules.first_rotation import find_proof_deadline
 from rotator.core.rules.old_keys import get_retirement_policy
 from rotator.core.rules.spending_readings import (
     apply_reading,
@@ -33,7 +32,8 @@ from rotator.core.rules.spending_readings import (
     get_idle_duration_after_late_use,
     get_spending_unchanged_time,
 )
-from rotator.core.rules.switching import is_awaiting_switch
+from rotator.core.rules.switching.evidence import is_awaiting_switch
+from rotator.core.rules.switching.proof_wait import find_proof_deadline
 from rotator.core.target import DeadlineAction, DrainEvidence
 
 _PROOF_CHECK_INTERVAL = timedelta(hours=12)

@@ -31,7 +31,7 @@ READINGS_PER_WAIT = 8
 REVOKED_IN_USE = "revoked_in_use"
 """The entry of `Ledger.extensions` for the last served key that was revoked in a week of spending.
 
-It maps the key's hash to whether `cut_off` may still report the key.
+It maps the key's hash to whether `switching.losses` may still report the key.
 """
 
 
@@ -161,7 +161,7 @@ def _note_revocation(snapshot: Snapshot, entry: RetiringKey, ledger: Ledger) -> 
 
 
 def is_unreported(ledger: Ledger, key_hash: str | None) -> bool:
-    """Return whether a key was revoked in use, and `cut_off` has not reported it yet."""
+    """Return whether a key was revoked in use, and `switching.losses` has not reported it yet."""
     return ledger.get_extension(REVOKED_IN_USE) == {key_hash: True}
 
 

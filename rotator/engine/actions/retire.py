@@ -29,8 +29,8 @@ from rotator.core.planner.retirement import build_unreadable_peers_finding
 from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import can_reenable_key, compute_desired_state, is_compromised
 from rotator.core.rules.drain import KeyState
-from rotator.core.rules.not_switched import find_routine_disable_blocker
 from rotator.core.rules.old_keys import get_retirement_policy
+from rotator.core.rules.switching.findings import find_routine_disable_blocker
 from rotator.core.target import SecretRef
 from rotator.engine.actions.attach import detach_from_allowlists, detach_from_guardrail
 from rotator.engine.actions.attempt import MAX_OBSERVATION_AGE_SECONDS, ActionAttempt

@@ -15,7 +15,7 @@ from rotator.core.model.application_files import (
     UseHistory,
 )
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.rules.unused_key import check_unused_key, compute_use_history
+from rotator.core.rules.switching.findings import check_unused_key, compute_use_history
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.target import Target
 from rotator.engine.context import Context, log

@@ -32,7 +32,8 @@ from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.model.snapshot import KeyLookupResult, ObservedLedger, ObservedSecret, Snapshot
 from rotator.core.planner import delivery, drift, rotation
 from rotator.core.planner import plan as planning
-from rotator.core.rules import desired_state, drain, not_switched
+from rotator.core.rules import desired_state, drain
+from rotator.core.rules.switching import findings as switching_findings
 from rotator.core.spending import key_rule
 from rotator.core.target import AccessState, DeadlineAction, DrainPolicy, KeySettings
 from rotator.engine import reconcile
@@ -994,7 +995,7 @@ MUTANTS = {
         "leaked from app, and is enabled",
     ),
     "known copies ignored": Mutant(
-        lambda patch: patch.setattr(not_switched, "check_known_copy", no_op),
+        lambda patch: patch.setattr(switching_findings, "check_known_copy", no_op),
         an_old_key_is_deployed_again,
         "disabled while /app/.env has it",
     ),

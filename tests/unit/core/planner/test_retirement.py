@@ -36,7 +36,7 @@ from rotator.core.model.snapshot import ObservedValue, Snapshot, UnmanagedRef
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage, compute_stage
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
-from rotator.core.rules.switching import LIKELY_CAUSES
+from rotator.core.rules.switching.findings import LIKELY_CAUSES
 from rotator.core.target import (
     AccessState,
     Blackout,

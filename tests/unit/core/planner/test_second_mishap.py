@@ -16,7 +16,7 @@ from rotator.core.planner.incidents import find_incident
 from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason
 from rotator.core.rules.delivery_retries import find_last_revocation
-from rotator.core.rules.switching import was_used_late
+from rotator.core.rules.switching.evidence import was_used_late
 from rotator.core.spending.usage import ZERO_SPEND
 from tests.support.fakes.applications import RESTART
 from tests.support.samples.builders import (

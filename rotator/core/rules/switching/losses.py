@@ -1,39 +1,91 @@
-"""Recognizes that the disabling of an old key may have cut off its application.
+"""Recognizes that an application may have lost the old key that it still uses.
 
-The `not_switched` finding ends with the disabling, which is when the outage begins. An incident
-follows it, and not another finding, because the key's last user may have been a thief.
+Losing a *needed* key outside rotator is an outage. `is_awaiting_switch` is too weak for that page:
+it includes abandoned applications and keys that never spent, and it ends when rotator records that
+the key was disabled or deleted.
+
+If rotator itself disables the key, the `not_switched` finding ends when the outage begins. An
+incident follows it, and not another finding, because the key's last user may have been a thief.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
 
 from rotator.core.formatting import short_hash
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Ledger, RetiringKey
+from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
 from rotator.core.model.actions import Action, DisableOldKey, Finding, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain_activity import is_use_after
 from rotator.core.rules.old_keys import get_retirement_policy
+from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.spending_readings import (
+    READINGS_PER_WAIT,
     apply_reading,
     is_idleness_expected,
     is_unreported,
     mark_reported,
 )
-from rotator.core.rules.switching import (
+from rotator.core.rules.switching.evidence import (
     LATE_USE_REPORTED_FOR,
-    list_newer_old_keys,
-    was_newer_key_used,
+    has_any_newer_key_spent,
     was_used_late,
 )
 from rotator.core.spending.limits import get_key_spending
 from rotator.core.target import AccessState
 
+_NEEDED_FOR = timedelta(days=2)
+"""For how long after its last use an old key counts as needed. This outlasts a daily job's pause."""
+
 _MIN_SUCCESSOR_IDLE = timedelta(hours=6)
 _MAX_SUCCESSOR_IDLE = timedelta(hours=48)
+
+
+def list_needed_old_keys(snapshot: Snapshot) -> Iterator[RetiringKey]:
+    """Yield each needed key with its latest observed use, whether or not the key still works."""
+    if snapshot.target.is_customer:
+        return  # saves work, because a customer's key is never used late
+    for entry in (*snapshot.ledger.retiring, *snapshot.ledger.deleted):
+        current = entry
+        if key := snapshot.find_key(entry.hash):
+            current = apply_reading(
+                entry, key, get_retirement_policy(snapshot), snapshot.latest_now
+            )
+        if is_needed(snapshot, current):
+            yield current
+
+
+def is_needed(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether an old key was used late and recently, while no newer key has spent.
+
+    A key that rotator has revoked does not count, because `check_cut_off` reports that.
+    """
+    # With only free models, no spending could ever prove the switch.
+    if not entry.usage or entry.last_used_at is None or snapshot.find_served_key() is None:
+        return False
+    # A deleted key has only the ledger's reading, which lags behind its real last use.
+    lag = (entry.last_used_at - entry.since) / READINGS_PER_WAIT
+    if snapshot.now - entry.last_used_at > _NEEDED_FOR + lag:
+        return False
+    records = (entry, *(peer.key for peer in snapshot.peer_entries.get(entry.hash, ())))
+    if any(isinstance(record, RetiringKey) and _is_revoked(record) for record in records):
+        return False
+    if check_key_used_elsewhere(snapshot, entry):
+        return False  # The use may have been another application's.
+    is_late = was_used_late(snapshot, entry, get_retirement_policy(snapshot))
+    return is_late and not has_any_newer_key_spent(snapshot, entry)
+
+
+def _is_revoked(entry: RetiringKey) -> bool:
+    """Return whether rotator has stopped a key, or an operator has ended its routine retirement."""
+    if entry.removal is not RemovalMode.AFTER_GRACE:
+        return True
+    # rotator also disables a key soon after its expiry, which does not end the outage.
+    had_expired = entry.expires_at and entry.disabled_at and entry.expires_at <= entry.disabled_at
+    return entry.disable_claimed and not had_expired
 
 
 def find_key_disabled_in_use(snapshot: Snapshot, action: Action) -> RetiringKey | None:
@@ -61,17 +113,6 @@ def _find_disabled_key(snapshot: Snapshot, action: Action) -> RetiringKey | None
             entry = snapshot.ledger.find_retiring_key(key_hash)
             return entry if entry is not None and entry.disable_claimed else None
     return None
-
-
-def has_any_newer_key_spent(snapshot: Snapshot, entry: RetiringKey) -> bool:
-    """Return whether spending suggests a switch. Unlike `was_newer_key_used`, this is no proof."""
-    newer = (snapshot.find_key(key.hash) or key for key in list_newer_old_keys(snapshot, entry))
-    if was_newer_key_used(snapshot, entry) or any(key.usage for key in newer):
-        return True
-    # This is too weak for the drain, because rotator's own test of a key may move its last use.
-    served = snapshot.find_served_key()
-    used_at = served.last_used_at if served is not None and served.usage else None
-    return bool(used_at and entry.last_used_at and is_use_after(used_at, entry.last_used_at))
 
 
 def check_cut_off(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:

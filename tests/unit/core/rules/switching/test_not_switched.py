@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from rotator.core.model.application_files import ObservedFile
-from rotator.core.rules.not_switched import check_not_switched
+from rotator.core.rules.switching.findings import check_not_switched
 from tests.support.samples.builders import (
     DAY,
     HOUR,

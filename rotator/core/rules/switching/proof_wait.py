@@ -16,7 +16,7 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.drain_activity import ACTIVITY_INTERVAL
 from rotator.core.rules.known_files import is_known_invalid
 from rotator.core.rules.old_keys import get_retirement_policy
-from rotator.core.rules.switching import is_awaiting_switch, was_newer_key_used
+from rotator.core.rules.switching.evidence import is_awaiting_switch, was_newer_key_used
 
 _MAX_WAIT = timedelta(days=8)
 """How long after its replacement the key waits. This outlasts a weekly job's pause."""

@@ -12,8 +12,8 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.retirement import plan_retirement
 from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason, TargetState
-from rotator.core.rules.first_rotation import find_proof_deadline
-from rotator.core.rules.switching import explain_late_use
+from rotator.core.rules.switching.findings import explain_late_use
+from rotator.core.rules.switching.proof_wait import find_proof_deadline
 from rotator.core.target import AccessState
 from tests.support.samples.builders import (
     DAY,

@@ -21,26 +21,6 @@ from rotator.core.target import DeadlineAction, HookEvent, LimitReset
 LATE_USE_REPORTED_FOR = timedelta(days=1)
 """How long after it a late use is reported. A daily job keeps the finding open."""
 
-_OTHER_CAUSES = (
-    "it saved a copy of the key (for example in its database), its shell, process manager or "
-    "container kept the old environment, its container mounts the old file, Vault Agent or a secrets "
-    "operator has not passed on the new key, or someone else has the key."
-)
-
-LIKELY_CAUSES = f"Likely causes: the application was not restarted, {_OTHER_CAUSES}"
-
-
-def explain_late_use(snapshot: Snapshot) -> str:
-    """Return why an old key is still used: any known cause and its fix, and the likely ones."""
-    target = snapshot.target
-    lacks_restart = target.files and not snapshot.select_hooks(HookEvent.PUBLISHED)
-    if lacks_restart and not has_new_key_spent(snapshot):
-        return (
-            f"Restart {target.name}, because it has no restart command. "
-            f"If that does not help, the likely causes are that {_OTHER_CAUSES}"
-        )
-    return LIKELY_CAUSES
-
 
 def was_used_late(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPolicy) -> bool:
     """Return whether an old key was used after its application should have switched.
@@ -116,6 +96,17 @@ def was_newer_key_used(snapshot: Snapshot, entry: RetiringKey) -> bool:
     readings: list[RetiringKey | IssuedKey] = [*newer]
     readings += filter(None, (snapshot.find_key(key.hash) for key in newer))
     return any(key.usage and key.last_used_at and key.last_used_at > last_use for key in readings)
+
+
+def has_any_newer_key_spent(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether spending suggests a switch. Unlike `was_newer_key_used`, this is no proof."""
+    newer = (snapshot.find_key(key.hash) or key for key in list_newer_old_keys(snapshot, entry))
+    if was_newer_key_used(snapshot, entry) or any(key.usage for key in newer):
+        return True
+    # This is too weak for the drain, because rotator's own test of a key may move its last use.
+    served = snapshot.find_served_key()
+    used_at = served.last_used_at if served is not None and served.usage else None
+    return bool(used_at and entry.last_used_at and is_use_after(used_at, entry.last_used_at))
 
 
 def list_newer_old_keys(snapshot: Snapshot, entry: RetiringKey) -> list[RetiringKey]:

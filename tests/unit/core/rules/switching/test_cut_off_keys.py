@@ -10,14 +10,14 @@ from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import Deactivation, SpendingReading
 from rotator.core.model.snapshot import PeerEntry
 from rotator.core.reasons import Reason
-from rotator.core.rules.cut_off import (
+from rotator.core.rules.spending_readings import REVOKED_IN_USE, apply_first_reading
+from rotator.core.rules.switching.evidence import has_any_newer_key_spent
+from rotator.core.rules.switching.losses import (
     build_reported_edit,
     check_cut_off,
     check_unused_successor,
     find_key_disabled_in_use,
-    has_any_newer_key_spent,
 )
-from rotator.core.rules.spending_readings import REVOKED_IN_USE, apply_first_reading
 from rotator.core.target import AccessState, RotationPolicy
 from tests.support.samples.builders import (
     DAY,
