@@ -310,6 +310,13 @@ class DaemonWithVault(Drill):
         self.time.sleep(seconds)
 
 
+class RunsWithVault(DaemonWithVault):
+    """Vault without a daemon, whose polls would take too long for weeks. The test starts each run."""
+
+    def _schedule(self) -> None:
+        self.run("run", "--once")
+
+
 class DaemonWithFiles(DaemonWithVault):
     """The daemon, and applications that load their own file when a hook restarts them."""
 

@@ -263,6 +263,14 @@ def _get_required_idle_duration(
     return round_up_to_listed_days(idle) if is_known_by_day(last_used_at) else idle
 
 
+def was_idle_at_last_check(entry: RetiringKey, policy: RetirementPolicy) -> bool:
+    """Return whether a key's spending and use had stopped for long enough at its recorded lookup."""
+    drained_at = compute_spending_drained_time(entry, policy)
+    idle_since = entry.last_used_at or entry.since + policy.grace
+    idle_at = idle_since + _get_required_idle_duration(entry, entry.last_used_at, policy)
+    return bool(entry.looked_at and drained_at and entry.looked_at >= max(drained_at, idle_at))
+
+
 def is_drained(
     entry: RetiringKey, lookup: IssuedKey, policy: RetirementPolicy, now: datetime
 ) -> bool:
@@ -420,5 +428,7 @@ def postpone_drain_check(
         return replace(desired, until=None)  # The check would only delay the revocation.
     if desired.why is not Reason.STILL_USED or desired.until is None or entry.looked_at is None:
         return desired
+    if not was_idle_at_last_check(entry, get_retirement_policy(snapshot)):
+        return desired  # That check did not look up the new key, which may have spent long ago.
     next_check = min(deadline, entry.looked_at + _PROOF_CHECK_INTERVAL)
     return replace(desired, until=max(desired.until, next_check))

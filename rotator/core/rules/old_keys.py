@@ -1,9 +1,10 @@
-"""The policy and the expiry of an old key, which the drain and the rules below it share."""
+"""An old key's policy, latest use and expiry, which the drain and the rules below it share."""
 
 from __future__ import annotations
 
 from rotator.core.ledger.model import RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.rules.spending_readings import apply_reading
 
 
 def get_retirement_policy(snapshot: Snapshot) -> RetirementPolicy:
@@ -11,6 +12,13 @@ def get_retirement_policy(snapshot: Snapshot) -> RetirementPolicy:
     if snapshot.target.is_configured:
         return RetirementPolicy.from_policy(snapshot.target.policy)
     return snapshot.ledger.policy
+
+
+def apply_observed_reading(snapshot: Snapshot, entry: RetiringKey) -> RetiringKey:
+    """Return the entry with the spending and the last use that a lookup or a listing shows."""
+    if (key := snapshot.find_key(entry.hash)) is None:
+        return entry
+    return apply_reading(entry, key, get_retirement_policy(snapshot), snapshot.latest_now)
 
 
 def describe_expiry(snapshot: Snapshot, entry: RetiringKey) -> str:

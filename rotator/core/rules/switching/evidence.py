@@ -2,13 +2,15 @@
 
 The drain check cannot tell an idle application from one that has switched. But if an old key was
 used *late*, when the application should have had its successor, then idleness proves nothing: the
-application still has the old key, and fails at its next request if that key is disabled.
+application still has the old key, and fails at its next request if that key is disabled. A key
+that was only *kept* in its grace period is weaker evidence, because a deployment may have followed.
 
 Customers' keys are exempt, because the operator cannot restart a customer's application.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from rotator.core.keys.model import IssuedKey, get_limit_period_start
@@ -49,6 +51,11 @@ def was_used_late(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPoli
         if isinstance(peer.key, RetiringKey) and peer.key.since > entry.since
     ]
     return is_use_after(entry.last_used_at, max(switch_times))
+
+
+def was_kept(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPolicy) -> bool:
+    """Return whether an old key was used over ``quiet_for`` after its replacement."""
+    return was_used_late(snapshot, entry, replace(policy, grace=policy.quiet_for))
 
 
 def is_awaiting_switch(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPolicy) -> bool:

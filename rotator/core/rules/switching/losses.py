@@ -11,7 +11,6 @@ incident follows it, and not another finding, because the key's last user may ha
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from datetime import timedelta
 
 from rotator.core.formatting import short_hash
@@ -20,7 +19,7 @@ from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
 from rotator.core.model.actions import Action, DisableOldKey, Finding, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.rules.old_keys import get_retirement_policy
+from rotator.core.rules.old_keys import apply_observed_reading, get_retirement_policy
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.spending_readings import (
     READINGS_PER_WAIT,
@@ -32,6 +31,7 @@ from rotator.core.rules.spending_readings import (
 from rotator.core.rules.switching.evidence import (
     LATE_USE_REPORTED_FOR,
     has_any_newer_key_spent,
+    was_kept,
     was_used_late,
 )
 from rotator.core.spending.limits import get_key_spending
@@ -49,11 +49,7 @@ def list_needed_old_keys(snapshot: Snapshot) -> Iterator[RetiringKey]:
     if snapshot.target.is_customer:
         return  # saves work, because a customer's key is never used late
     for entry in (*snapshot.ledger.retiring, *snapshot.ledger.deleted):
-        current = entry
-        if key := snapshot.find_key(entry.hash):
-            current = apply_reading(
-                entry, key, get_retirement_policy(snapshot), snapshot.latest_now
-            )
+        current = apply_observed_reading(snapshot, entry)
         if is_needed(snapshot, current):
             yield current
 
@@ -97,11 +93,10 @@ def find_key_disabled_in_use(snapshot: Snapshot, action: Action) -> RetiringKey 
         return None
     policy = get_retirement_policy(snapshot)
     entry = apply_reading(entry, key, policy, snapshot.latest_now)
-    if snapshot.now < entry.since + policy.grace:
-        # A revocation cuts the grace period short, so the application cannot switch by its end.
-        policy = replace(policy, grace=policy.quiet_for)
+    # A revocation cuts the grace period short, so the application cannot switch by its end.
+    was_used = was_kept if snapshot.now < entry.since + policy.grace else was_used_late
     is_recent = entry.last_used_at and snapshot.now - entry.last_used_at <= LATE_USE_REPORTED_FOR
-    return entry if is_recent and was_used_late(snapshot, entry, policy) else None
+    return entry if is_recent and was_used(snapshot, entry, policy) else None
 
 
 def _find_disabled_key(snapshot: Snapshot, action: Action) -> RetiringKey | None:

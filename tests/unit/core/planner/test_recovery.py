@@ -818,11 +818,11 @@ def test_old_keys_of_a_removed_target_retire_by_the_durations_in_the_ledger() ->
     long_grace = replace(ledger().policy, grace=9 * DAY)
     let_go = target(is_configured=False, policy=policy(grace=HOUR))
     waiting = ledger(policy=long_grace, retiring=(retiring(),))
-    observed = snapshot(waiting, target=let_go, lookups=key_lookups(issued(B)))
+    observed = snapshot(waiting, target=let_go, lookups=key_lookups(issued(A), issued(B)))
     assert plan(observed).action is None
     finished = ledger(retiring=(retiring(),))
     observed = snapshot(finished, target=target(is_configured=False, policy=policy(grace=9 * DAY)))
-    observed = replace(observed, lookups=key_lookups(issued(B)))
+    observed = replace(observed, lookups=key_lookups(issued(A), issued(B)))
     assert isinstance(plan(observed).action, DisableOldKey)
 
 

@@ -97,8 +97,8 @@ def still_used_finding(used: datetime | None = None) -> Finding:
 
 
 def retiring_snapshot(*entries: RetiringKey, **changes: Any) -> Snapshot:
-    """Build a snapshot with the given retiring keys. By default, a lookup shows B as drained."""
-    base = snapshot(ledger(retiring=entries), lookups=key_lookups(issued(B)))
+    """Build a snapshot with the given retiring keys. By default, B is idle and A has spent."""
+    base = snapshot(ledger(retiring=entries), lookups=key_lookups(issued(A), issued(B)))
     return replace(base, **changes)
 
 
@@ -133,7 +133,7 @@ def test_each_old_key_has_its_own_timers() -> None:
         quarantined(C),
         retiring(D, since=NOW - DAY),
     )
-    observed = retiring_snapshot(*entries, lookups=key_lookups(issued(D)))
+    observed = retiring_snapshot(*entries, lookups=key_lookups(issued(A), issued(D)))
     result = plan(observed)
     assert the_action(result, DisableOldKey).claim.key == D
     assert plan(retiring_snapshot(*entries[:2])).wake_at == NOW + DAY + SECOND  # the earliest
@@ -141,14 +141,14 @@ def test_each_old_key_has_its_own_timers() -> None:
 
 def test_one_plan_removes_at_most_one_key() -> None:
     observed = retiring_snapshot(
-        retiring(B), retiring(C), lookups=key_lookups(issued(B), issued(C))
+        retiring(B), retiring(C), lookups=key_lookups(issued(A), issued(B), issued(C))
     )
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_blocked_old_key_does_not_delay_the_next_one() -> None:
     blocked = retiring(B, since=NOW - 20 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - MINUTE)
-    observed = retiring_snapshot(blocked, retiring(C), lookups=key_lookups(issued(C)))
+    observed = retiring_snapshot(blocked, retiring(C), lookups=key_lookups(issued(A), issued(C)))
     result = plan(observed)
     assert the_action(result, DisableOldKey).claim.key == C
     assert still_used_finding(NOW - MINUTE) in result.findings
@@ -240,7 +240,7 @@ def test_an_unused_key_is_quiet_if_its_whole_life_was_recorded(
     entry = retiring(since=since, minted_by_us=ours)
     created = NOW.replace(year=year, month=1) if year else None
     key = issued(B, created_at=created, last_used_at=None, never_used=True, usage=0.0)
-    lookups = key_lookups(key)
+    lookups = key_lookups(issued(A), key)
     assert (
         isinstance(plan(retiring_snapshot(entry, lookups=lookups)).action, DisableOldKey) is quiet
     )
@@ -546,7 +546,7 @@ def test_a_leaked_key_stays_enabled_only_while_a_target_serves_it(
 ) -> None:
     observed = snapshot(
         ledger(retiring=(retiring(why=Reason.COMPROMISED),), **ledger_changes),
-        lookups=key_lookups(issued(B)),
+        lookups=key_lookups(issued(A), issued(B)),
     )
     served_elsewhere = reason is Reason.STILL_SERVED
     assert (
@@ -589,7 +589,9 @@ def test_a_blocked_removal_is_reported_with_details() -> None:
 def test_nothing_is_disabled_while_there_is_no_live_version() -> None:
     """Even the first key is not created here, because the target is on hold."""
     stored_ledger = ledger(served=None, hold=HELD, retiring=(retiring(why=Reason.RETIRED),))
-    result = plan(snapshot(stored_ledger, secret=DELETED, lookups=key_lookups(issued(B))))
+    result = plan(
+        snapshot(stored_ledger, secret=DELETED, lookups=key_lookups(issued(A), issued(B)))
+    )
     assert result.action is None
     assert Reason.NO_LIVE_VERSION in {finding.reason for finding in result.findings}
 
@@ -605,16 +607,17 @@ def test_a_hold_stops_disable_and_delete_but_not_what_an_operator_retired() -> N
         key = issued(B, disabled=entry.disabled_at is not None)
         assert plan(snapshot(held, lookups=key_lookups(key))).action is None
     lost = ledger(retiring=(retiring(why=Reason.NEVER_SERVED),), hold=HELD)
-    assert plan(snapshot(lost, lookups=key_lookups(issued(B)))).action is None
+    assert plan(snapshot(lost, lookups=key_lookups(issued(A), issued(B)))).action is None
     retired_ledger = ledger(retiring=(retiring(why=Reason.RETIRED),), hold=HELD, failure=FAILURE)
     assert isinstance(
-        plan(snapshot(retired_ledger, lookups=key_lookups(issued(B)))).action, DisableOldKey
+        plan(snapshot(retired_ledger, lookups=key_lookups(issued(A), issued(B)))).action,
+        DisableOldKey,
     )
 
 
 def test_a_failure_backs_off_the_removal_of_old_keys_too() -> None:
     failed = ledger(retiring=(retiring(),), failure=FAILURE)
-    result = plan(snapshot(failed, lookups=key_lookups(issued(B))))
+    result = plan(snapshot(failed, lookups=key_lookups(issued(A), issued(B))))
     assert (result.action, result.wake_at) == (None, FAILURE.next_try)
 
 
@@ -654,7 +657,9 @@ def test_a_key_manually_enabled_in_quarantine_is_reported_and_not_deleted() -> N
     result = plan(observed)
     assert the_edit(result, SetFields) == mark_manually_enabled(B)
     stored_ledger = after(observed, result)
-    again = plan(snapshot(stored_ledger, lookups=key_lookups(issued(B))), NOW + 900 * DAY)
+    again = plan(
+        snapshot(stored_ledger, lookups=key_lookups(issued(A), issued(B))), NOW + 900 * DAY
+    )
     assert again.action is None
     assert Finding(Reason.ENABLED_BY_HAND, f"To disable it again, {RETIRE}.", B) in again.findings
 
@@ -663,7 +668,8 @@ def test_a_manually_enabled_key_can_be_force_retired() -> None:
     back = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY, enabled_by_hand=True)
     stored_ledger = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(back, quarantined(C))))
     assert isinstance(
-        plan(snapshot(stored_ledger, lookups=key_lookups(issued(B)))).action, DisableOldKey
+        plan(snapshot(stored_ledger, lookups=key_lookups(issued(A), issued(B)))).action,
+        DisableOldKey,
     )
     untouched = stored_ledger.find_retiring_key(C)
     assert untouched == quarantined(C)

@@ -14,6 +14,7 @@ from tests.support.samples.builders import (
     HOUR,
     MINUTE,
     NOW,
+    A,
     B,
     issued,
     key_lookups,
@@ -27,7 +28,7 @@ from tests.support.samples.builders import (
     with_ledger,
 )
 
-IDLE = snapshot(ledger(retiring=(retiring(B),)), lookups=key_lookups(issued(B)))
+IDLE = snapshot(ledger(retiring=(retiring(B),)), lookups=key_lookups(issued(A), issued(B)))
 SHARED = replace(IDLE, served_by_peers={B: frozenset({"search"})})
 PEER_UNREADABLE = replace(IDLE, unreadable_peers=("search",))
 UNDELIVERED = replace(

@@ -40,6 +40,7 @@ IN_GRACE = retiring(B, since=NOW - 2 * HOUR)
 USED_LATE = retiring(B, since=NOW - 5 * DAY, last_used_at=NOW - 3 * DAY)
 RECREATED = retiring(B, Reason.WITHDRAWN, since=NOW - 2 * DAY, secret_recreated=True)
 IDLE = key_lookups(issued(B))
+SWITCHED = key_lookups(issued(A), issued(B))
 
 
 def observe(*old_keys, **changes):
@@ -127,7 +128,7 @@ def test_a_suspension_needs_no_proof_that_the_application_has_switched():
 
 @pytest.mark.parametrize("command", [None, OperatorRequest()], ids=["run", "rotate"])
 def test_the_activity_is_read_before_a_routine_disable(command):
-    planned = plan_retirement(observe(retiring(B), lookups=IDLE, request=command))
+    planned = plan_retirement(observe(retiring(B), lookups=SWITCHED, request=command))
     assert planned.needs == (NeedKeyActivity(B),)
 
 
@@ -140,7 +141,7 @@ def test_the_activity_is_read_before_a_routine_disable(command):
     ],
 )
 def test_no_activity_is_read_for_a_customer_a_preview_or_an_expired_key(changes):
-    observed = replace(observe(retiring(B), lookups=IDLE), **changes)
+    observed = replace(observe(retiring(B), lookups=SWITCHED), **changes)
     assert isinstance(plan_retirement(observed).action, DisableOldKey)
 
 

@@ -109,12 +109,14 @@ def test_adopting_all_keys_needs_no_fresh_listing_per_target() -> None:
 def test_only_force_retired_old_keys_are_removed_while_a_key_is_unexplained() -> None:
     off = key_lookups(issued(B, disabled=True))
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
-    for entry, lookups in ((retiring(), key_lookups(issued(B))), (over, off)):
+    for entry, lookups in ((retiring(), key_lookups(issued(A), issued(B))), (over, off)):
         assert plan(snapshot(ledger(retiring=(entry,)), lookups=lookups)).action is not None
         stored_ledger = replace(RECORDED, retiring=(entry,))
         assert plan(snapshot(stored_ledger, lookups=lookups)).action is None
     retired = replace(RECORDED, retiring=(retiring(why=Reason.RETIRED),))
-    assert isinstance(plan(snapshot(retired, lookups=key_lookups(issued(B)))).action, DisableOldKey)
+    assert isinstance(
+        plan(snapshot(retired, lookups=key_lookups(issued(A), issued(B)))).action, DisableOldKey
+    )
 
 
 def test_old_keys_also_stay_if_the_targets_access_has_ended() -> None:

@@ -145,5 +145,6 @@ def test_a_key_that_was_replaced_manually_is_kept_while_it_spends():
     drain.run_until(3 * DAY, cron=DAY)
     assert not drain.is_disabled
     harness.account.use(harness.served_hash())
-    drain.run_until(5 * DAY, cron=DAY)
+    # A pasted key may have spent before, so one request between two daily runs proves no switch.
+    drain.run_until(9 * DAY, cron=DAY)
     assert drain.is_disabled
