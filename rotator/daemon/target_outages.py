@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 from datetime import datetime, timedelta
 from typing import assert_never
 
@@ -16,19 +16,24 @@ from rotator.core.model.alerts import (
     name_outage_subject,
 )
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.outages import OutageKind, TargetOutage
+from rotator.core.planner.outages import OutageKind, TargetOutage, is_in_service
 from rotator.core.reasons import Reason
 from rotator.core.rules.delivery_retries import (
     describe_failure_after_revocation,
 )
+from rotator.core.rules.switching.losses import Need, is_known_to_work, list_lost_keys
 from rotator.core.spending.limit_alerts import find_unresolved_stop
+
+# 0.15.0 and 0.16.0, in this order, would resolve these outages under any subject that they know.
+_CUT_OFF_SUBJECT = "*cut off {}"
+_OLD_LIMIT_SUBJECT = "*old limit {}"
 
 _SPENDING_LAG = timedelta(minutes=5)
 """An operator may restart the application, and delete the old key before the switch shows."""
 
 
 def collect_target_outages(
-    snapshot: Snapshot | None, outages: Iterable[TargetOutage], observed_at: datetime
+    snapshot: Snapshot | None, outages: Collection[TargetOutage], observed_at: datetime
 ) -> dict[str, AlertSet]:
     """Return the alerts by subject, or no subject if the target's ledger was not read."""
     if snapshot is None or snapshot.observed_ledger.ledger is None:
@@ -36,6 +41,8 @@ def collect_target_outages(
     if snapshot.target.is_customer and not snapshot.has_delivery_steps:
         return {}  # saves work at each poll, because there can be thousands
     alerts = [alert for outage in outages if (alert := _build_outage_alert(snapshot, outage))]
+    if not outages and is_in_service(snapshot):
+        alerts += _list_lost_key_warnings(snapshot)
     if snapshot.target.is_customer and (text := describe_failure_after_revocation(snapshot)):
         alerts.append(_build_customer_delivery_alert(snapshot, text))
     return {
@@ -58,17 +65,32 @@ def _list_unresolved(snapshot: Snapshot) -> Iterator[tuple[str, tuple[str, ...]]
     names = (find_unresolved_stop(snapshot), _name_pending_delivery(snapshot))
     yield name_outage_subject(target.name), tuple(filter(None, names))
     if not target.is_customer:
-        about_old_keys = (
+        about_old_keys = tuple(
             name_finding_alert(Reason.NOT_SWITCHED, key.hash)
             for key in (*snapshot.ledger.retiring, *snapshot.ledger.deleted)
-            if not snapshot.is_key_valid(key.hash)
+            if not is_known_to_work(snapshot, key.hash)
         )
-        yield _name_cut_off_subject(target.name), tuple(about_old_keys)
+        yield _CUT_OFF_SUBJECT.format(target.name), about_old_keys
+        yield _OLD_LIMIT_SUBJECT.format(target.name), about_old_keys
 
 
-def _name_cut_off_subject(target_name: str) -> str:
-    """Return the subject for outages that 0.15.0 does not know, and would resolve under its own."""
-    return f"*cut off {target_name}"
+def _name_lost_key_subject(snapshot: Snapshot, key_hash: str) -> str:
+    subject = _OLD_LIMIT_SUBJECT if snapshot.is_key_valid(key_hash) else _CUT_OFF_SUBJECT
+    return subject.format(snapshot.target.name)
+
+
+def _list_lost_key_warnings(snapshot: Snapshot) -> Iterator[Alert]:
+    """Warn under the outage's name, so that an outage that fades into a warning is sent only once."""
+    target_name = snapshot.target.name
+    for entry, loss in list_lost_keys(snapshot, Need.PAUSED):
+        yield Alert(
+            _name_lost_key_subject(snapshot, entry.hash),
+            name_finding_alert(Reason.NOT_SWITCHED, entry.hash),
+            f"{target_name}: {loss}. It was still used on {entry.last_used_at:%Y-%m-%d at %H:%M} "
+            "UTC. Check that the application has loaded its new key, or its next request fails.",
+            AlertSeverity.FAULT,
+            format_headline(target_name, "a recently used old key no longer works"),
+        )
 
 
 def _name_pending_delivery(snapshot: Snapshot) -> str:
@@ -90,10 +112,10 @@ def _build_outage_alert(snapshot: Snapshot, outage: TargetOutage) -> Alert | Non
         case OutageKind.DELIVERY_FAILED:
             name = _name_pending_delivery(snapshot)
         case OutageKind.KEY_OVERWRITTEN:
-            subject = _name_cut_off_subject(target_name)
+            subject = _CUT_OFF_SUBJECT.format(target_name)
             name = name_finding_alert(outage.reason, None)
         case OutageKind.OLD_KEY_INVALID:
-            subject = _name_cut_off_subject(target_name)
+            subject = _name_lost_key_subject(snapshot, outage.key or "")
             name = name_finding_alert(outage.reason, outage.key)
             urgent_after = _SPENDING_LAG
         case _:

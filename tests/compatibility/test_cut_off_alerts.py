@@ -1,4 +1,4 @@
-"""0.15.0 shares the record of alerts, but lacks two outages, and pages for a key that has room."""
+"""Earlier releases share the record of alerts, but lack some outages. No alert may repeat."""
 
 from __future__ import annotations
 
@@ -21,23 +21,33 @@ main()
 """
 
 
-@pytest.mark.parametrize("loss", ["deleted", "disabled"])
-def test_alternating_runs_repeat_no_alert(stand, receiver, pager, released, monkeypatch, loss):
+@pytest.fixture
+def run(stand, monkeypatch):
     def run(**after):
         stand.times.advance(timedelta(**after))
         return stand.call("run", "--once").exit_code
 
-    def alternate():
+    stand.times.shift = FIXED_DATE - stand.times()
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    return run
+
+
+@pytest.fixture
+def alternate(stand, released, run):
+    def alternate(release):
         for _ in range(2):
             code = run(minutes=6)
             stand.times.advance(timedelta(minutes=1))
             program = OLD_PROGRAM.format(seconds=stand.times.shift.total_seconds())
-            old = Program(stand, released("0.15.0")).run("run", "--once", python=program)
-            assert "shop" in old.stdout, old.stderr
+            old = Program(stand, released(release)).run("run", "--once", python=program)
+            assert "3 targets" in old.stdout, old.stderr
             assert old.returncode == code
 
-    stand.times.shift = FIXED_DATE - stand.times()
-    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    return alternate
+
+
+@pytest.mark.parametrize("loss", ["deleted", "disabled"])
+def test_alternating_runs_repeat_no_alert(stand, receiver, pager, run, alternate, loss):
     account = stand.sandbox.account
     lists = configure_lists(stand.folder, to=receiver, urgent=pager)
     text = stand.write(["shop", "worker", "tagger"], more=f"[notify]\n{lists}").read_text()
@@ -56,9 +66,9 @@ def test_alternating_runs_repeat_no_alert(stand, receiver, pager, released, monk
         account.set_deleted(key_hash(old_key))
     else:
         account.set_disabled(key_hash(old_key), disabled=True)
-    alternate()
+    alternate("0.15.0")
     account.complete(f"Bearer {stand.value('worker')}", {})
-    alternate()
+    alternate("0.15.0")
 
     lines = [line for message in receiver.messages for line in message["body"].splitlines()]
     assert len(lines) == len(set(lines))
@@ -68,3 +78,38 @@ def test_alternating_runs_repeat_no_alert(stand, receiver, pager, released, monk
         "tagger: the limit is almost spent",
         "worker: the old key in use no longer works",
     ]
+
+
+def test_a_key_that_is_lost_in_its_grace_period_is_reported_once(
+    stand, receiver, pager, run, alternate
+):
+    account = stand.sandbox.account
+    names = ["shop", "limited", "paused"]
+    stand.write(names, more=f"[notify]\n{configure_lists(stand.folder, to=receiver, urgent=pager)}")
+    owner = f"Bearer {stand.sandbox.management_key}"
+    settings = {"limit": 5, "limit_reset": "monthly"}
+    old = {name: account.create_key(owner, {"name": name, **settings})["key"] for name in names}
+    for name in names:
+        stand.put(old[name], name)
+    run()
+    assert stand.call("rotate", "--all", "--yes").exit_code == 0
+    for users in (names, ["shop", "limited"]):
+        stand.times.advance(timedelta(hours=5))
+        for name in users:
+            account.complete(f"Bearer {old[name]}", {})
+        run()
+
+    account.set_deleted(key_hash(old["shop"]))
+    account.spend(key_hash(old["limited"]), 5)
+    account.set_disabled(key_hash(old["paused"]), disabled=True)
+    run()  # A run of 0.16.0 would restart the five minutes for which the pager waits.
+    alternate("0.16.0")
+    run(hours=5)  # The outages fade into warnings.
+    alternate("0.16.0")
+
+    def list_reported(destination):
+        lines = (line for message in destination.messages for line in message["body"].splitlines())
+        return sorted(line.partition(":")[0] for line in lines)
+
+    assert list_reported(receiver) == sorted(names)
+    assert list_reported(pager) == ["limited", "shop"]

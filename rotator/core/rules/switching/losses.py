@@ -1,6 +1,6 @@
 """Recognizes that an application may have lost the old key that it still uses.
 
-Losing a *needed* key outside rotator is an outage. `is_awaiting_switch` is too weak for that page:
+Losing a *needed* key outside rotator can be an outage. `is_awaiting_switch` is too weak for a page:
 it includes abandoned applications and keys that never spent, and it ends when rotator records that
 the key was disabled or deleted.
 
@@ -12,8 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import timedelta
+from enum import IntEnum, auto
 
 from rotator.core.formatting import short_hash
+from rotator.core.keys.model import find_invalid_reason
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
 from rotator.core.model.actions import Action, DisableOldKey, Finding, UpdateLedger
@@ -40,8 +42,51 @@ from rotator.core.target import AccessState
 _NEEDED_FOR = timedelta(days=2)
 """For how long after its last use an old key counts as needed. This outlasts a daily job's pause."""
 
+_ACTIVE_FOR = timedelta(hours=3)
+"""After a longer pause, the application may have been restarted, without a request since."""
+
+_LOSS_BY_REASON = {
+    Reason.EXPIRED: "expired",
+    Reason.DISABLED: "was disabled outside rotator",
+    Reason.GONE: "was deleted outside rotator",
+    Reason.LIMIT_SPENT: "reached its own limit",
+}
+
 _MIN_SUCCESSOR_IDLE = timedelta(hours=6)
 _MAX_SUCCESSOR_IDLE = timedelta(hours=48)
+
+
+class Need(IntEnum):
+    """How strongly an old key's use suggests that its application still has the key."""
+
+    NONE = 0
+    PAUSED = auto()
+    ACTIVE = auto()
+    LATE = auto()
+
+
+def list_lost_keys(snapshot: Snapshot, *needs: Need) -> Iterator[tuple[RetiringKey, str]]:
+    """Yield each lost key with one of these needs, and a clause that says what happened to it."""
+    settings = snapshot.target.key
+    # A configured limit covers all of the target's keys, and has an outage of its own.
+    counts_limit = settings.limit is None and 100 in settings.notify_at
+    for entry in list_needed_old_keys(snapshot):
+        if snapshot.ledger.tracks_key(entry.hash) and not snapshot.find_lookup(entry.hash):
+            continue  # The key was not observed, and may have been enabled again.
+        key = snapshot.find_key(entry.hash)
+        reason = find_invalid_reason(key, snapshot.earliest_now)
+        if reason and entry.disable_claimed:
+            reason = Reason.EXPIRED  # rotator has only removed the expired key since.
+        elif not reason and counts_limit and key and key.limit and key.is_limit_exhausted:
+            reason = Reason.LIMIT_SPENT
+        if reason and rate_need(snapshot, entry) in needs:
+            yield entry, f"The old key {short_hash(entry.hash)} {_LOSS_BY_REASON[reason]}"
+
+
+def is_known_to_work(snapshot: Snapshot, key_hash: str) -> bool:
+    """Return whether a key was observed to be valid and below its limit, which ends its loss."""
+    key = snapshot.find_key(key_hash)
+    return key is not None and snapshot.is_key_valid(key_hash) and not key.is_limit_exhausted
 
 
 def list_needed_old_keys(snapshot: Snapshot) -> Iterator[RetiringKey]:
@@ -50,29 +95,34 @@ def list_needed_old_keys(snapshot: Snapshot) -> Iterator[RetiringKey]:
         return  # saves work, because a customer's key is never used late
     for entry in (*snapshot.ledger.retiring, *snapshot.ledger.deleted):
         current = apply_observed_reading(snapshot, entry)
-        if is_needed(snapshot, current):
+        if rate_need(snapshot, current):
             yield current
 
 
-def is_needed(snapshot: Snapshot, entry: RetiringKey) -> bool:
-    """Return whether an old key was used late and recently, while no newer key has spent.
+def rate_need(snapshot: Snapshot, entry: RetiringKey) -> Need:
+    """Rate an old key's recent use, which shows a need only while no newer key has spent.
 
     A key that rotator has revoked does not count, because `check_cut_off` reports that.
     """
     # With only free models, no spending could ever prove the switch.
     if not entry.usage or entry.last_used_at is None or snapshot.find_served_key() is None:
-        return False
+        return Need.NONE
     # A deleted key has only the ledger's reading, which lags behind its real last use.
     lag = (entry.last_used_at - entry.since) / READINGS_PER_WAIT
-    if snapshot.now - entry.last_used_at > _NEEDED_FOR + lag:
-        return False
+    idle = snapshot.now - entry.last_used_at - lag
+    if idle > _NEEDED_FOR or has_any_newer_key_spent(snapshot, entry):
+        return Need.NONE
     records = (entry, *(peer.key for peer in snapshot.peer_entries.get(entry.hash, ())))
     if any(isinstance(record, RetiringKey) and _is_revoked(record) for record in records):
-        return False
+        return Need.NONE
     if check_key_used_elsewhere(snapshot, entry):
-        return False  # The use may have been another application's.
-    is_late = was_used_late(snapshot, entry, get_retirement_policy(snapshot))
-    return is_late and not has_any_newer_key_spent(snapshot, entry)
+        return Need.NONE  # The use may have been another application's.
+    policy = get_retirement_policy(snapshot)
+    if was_used_late(snapshot, entry, policy):
+        return Need.LATE
+    if not was_kept(snapshot, entry, policy):
+        return Need.NONE
+    return Need.ACTIVE if idle <= _ACTIVE_FOR else Need.PAUSED
 
 
 def _is_revoked(entry: RetiringKey) -> bool:
