@@ -25,6 +25,7 @@ TESTS = {
     "A key that is in use is not revoked": [
         FAULT_TABLE,
         "unit/engine/observation/test_unobserved_targets.py::test_a_command_checks_what_other_targets_serve_just_before_a_removal",
+        "applications/test_wait_for_proof.py::test_weekly_jobs_on_vault_that_do_not_reload_lose_no_request",
     ],
     "Every target recovers automatically": [FAULT_TABLE, KILLS],
     "The daemon replaces a deleted key within three minutes": [

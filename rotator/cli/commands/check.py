@@ -49,7 +49,8 @@ def check(
     Verifies that rotator can reach its store and OpenRouter, that it has the permissions it needs, and
     that applications have working keys. Each failed check is followed by how to fix it. A line is
     labeled `ok` if it was checked and is good, `note` if it needs no action yet or was not checked,
-    `warn` if --strict would fail, and `FAIL` otherwise.
+    `warn` if --strict would fail, and `FAIL` otherwise. An application's outage needs action, but is a
+    `note`, because it does not change the exit code.
 
     With the NAME of a target, also test that target's key against OpenRouter. This detects an
     exhausted budget of an OpenRouter workspace or guardrail.
@@ -107,6 +108,8 @@ def _print_overview(results: Sequence[CheckResult]) -> None:
     passed = [result for result in results if result.label == "ok"]
     routine = [result for result in passed if result.name in _ROUTINE_CHECKS]
     caveat = f", with {pluralize(len(warnings), 'warning')}" if warnings else ""
+    if any(note.name == checks.APPLICATIONS for note in notes):
+        caveat += f", {'and' if failed else 'but'} an application has an outage"
     echo(f"{pluralize(len(failed), 'check') if failed else 'No check'} failed{caveat}.")
     for result in (*failed, *warnings, *notes, *passed):
         if result not in routine:

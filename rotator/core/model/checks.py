@@ -1,7 +1,8 @@
-"""The names of the health checks that `service install` looks for in ``check --json``."""
+"""The names of the health checks that other code, such as `service install`, looks for."""
 
 from __future__ import annotations
 
+APPLICATIONS = "applications"
 AUDIT_TRAIL = "audit trail"
 CLOCKS = "clocks"
 HOOK = "hook"

@@ -371,3 +371,30 @@ def test_a_failed_lookup_of_a_written_back_key_is_logged_and_fails_nothing(caplo
     harness.faults.choose = lambda _, name, __: Kind.ERROR if name == "get" else None
     assert harness.run().failure is None
     assert "failed to look up key" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("days", "problems"), [(1, ["not_switched"]), (8, ["not_switched", "blocked"])]
+)
+def test_a_lost_old_key_is_one_error_that_ends_only_when_the_new_key_spends(engine, days, problems):
+    engine.rotate()
+    engine.clock.advance(timedelta(days=days))
+    engine.account.use(engine.old)
+    engine.run(full=True)
+    warnings = engine.lines(level="warning")
+    assert [line["reason"] for line in warnings] == problems[-1:]
+
+    engine.account.change(engine.old, disabled=True)
+    for hours in (0, 1, 2, 90):
+        engine.clock.advance(hours * HOUR)
+        engine.run(full=True)
+        engine.run()  # without lookups
+    (error,) = engine.lines(level="error")
+    assert (error["reason"], error["key_hash"]) == ("not_switched", engine.old)
+    assert engine.lines(level="warning") == warnings
+    assert not engine.lines("has ended")
+
+    engine.account.use(engine.served_hash())
+    engine.run(full=True)
+    engine.run(full=True)
+    assert [line["resolved"] for line in engine.lines("has ended")] == problems

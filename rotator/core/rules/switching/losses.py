@@ -89,6 +89,16 @@ def is_known_to_work(snapshot: Snapshot, key_hash: str) -> bool:
     return key is not None and snapshot.is_key_valid(key_hash) and not key.is_limit_exhausted
 
 
+def has_loss_ended(snapshot: Snapshot, key_hash: str | None) -> bool:
+    """Return whether a newer key has spent, or the lost key works again or has left the ledger."""
+    ledger = snapshot.observed_ledger.ledger
+    return ledger is not None and all(
+        is_known_to_work(snapshot, entry.hash) or has_any_newer_key_spent(snapshot, entry)
+        for entry in (*ledger.retiring, *ledger.deleted)
+        if entry.hash == key_hash
+    )
+
+
 def list_needed_old_keys(snapshot: Snapshot) -> Iterator[RetiringKey]:
     """Yield each needed key with its latest observed use, whether or not the key still works."""
     if snapshot.target.is_customer:
