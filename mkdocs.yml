@@ -35,7 +35,7 @@ nav:
       - How it works, and guarantees: rotation.md
       - Commands: cli.md
       - Configuration: configuration.md
-      - Exit codes and JSON: json.md
+      - Output for scripts: json.md
       - Metrics: metrics.md
       - Audit trail: audit.md
       - Reason codes: reasons.md
