@@ -51,3 +51,19 @@ def test_a_recorded_edit_of_a_plan_is_no_evidence_of_a_stale_list(stand, earlier
     stand.sandbox.vault.write("customers", first)
     assert "outdated copy" in " ".join(stand.call("run", "--once").output.split())
     assert all(key_of(stand, name)["disabled"] for name in first)
+
+
+def test_a_cap_that_lost_a_cent_gives_one_limit_and_one_warning(stand, earlier, receiver):
+    group = GROUP.replace("20.0", "19.99") + "max_limit = 19.99\n"
+    stand.path.write_text(stand.path.read_text().replace(GROUP + PLANS, group))
+    patch(stand, old={"state": "active"})
+    assert "more than `max_limit` for old" in earlier.run("run", "--once").stderr
+    run(stand, "customer", "add", "new")
+    messages = list(receiver.messages)
+    for call in (stand.call, earlier.run):
+        call("run", "--once")
+        assert receiver.messages == messages
+        assert [key_of(stand, name)["limit"] for name in ("old", "new")] == [19.98, 19.99]
+    run(stand, "customer", "set", "old", "--limit", "default")
+    run(stand, "run", "--once")
+    assert stand.document("customer", "list")["members"][-1]["limit"] == 19.99

@@ -528,7 +528,9 @@ def _apply_limit_increase(
         InvalidSettingError: the amount is not allowed, or is not above the regular limit.
     """
     if increase is None:
-        return replace(customer, limit_increase=None)
+        regular = replace(customer, limit_increase=None)
+        # 0.16.0 may have capped a limit that equals `max_limit`, which the operator now sets again.
+        return group.apply_cap(regular) if regular.capped else regular
     increased = group.apply_cap(replace(customer, limit_increase=increase))
     if increased.capped and group.resolve_period(increased) is None:
         # The key gets a capped lifetime limit in full, even a regular one that `max_limit` had cut.
@@ -555,7 +557,8 @@ def _apply_limit_increase(
 
 def describe_exceeded_cap(group: Group, customer: Customer) -> str:
     """Return the error for a requested limit that `max_limit` would reduce."""
-    cap = format_configured_limit(group.resolve_key_settings(customer))
+    key = group.resolve_key_settings(customer)
+    cap = format_configured_limit(replace(key, limit=group.max_limit_for_period(key.limit_reset)))
     return f"that is more than the group's max_limit allows: at most {cap}; {RAISE_MAX_LIMIT_HINT}"
 
 

@@ -84,6 +84,7 @@ def test_an_edit_of_the_groups_period_keeps_an_increase():
         "monthly": (GROUP, {}, 500),
         "weekly": (GROUP, {"limit_reset": "weekly"}, 100),
         "daily": (GROUP, DAILY, 16.12),
+        "an inexact float": (replace(GROUP, max_limit=19.99), {"limit": 5}, 19.99),
         "lifetime": (GROUP, {"limit": 80, "limit_reset": "never"}, 570),
         "prepaid": (SOLD, {"plan": "credit", "limit": 80}, 570),
         "a daily plan": (SOLD, {"plan": "day"}, 500),
@@ -120,6 +121,19 @@ def test_no_cap_loses_a_cent():
     for cents in range(1, 3000):
         group = replace(GROUP, max_limit=cents / 100)
         assert group.max_limit_for_period("monthly") == cents / 100
+
+
+def test_a_refusal_names_the_exact_cap():
+    group = replace(GROUP, max_limit=34.41)
+    entry = {"limit": 1, "limit_reset": "daily"}
+    assert "at most $1.11/day" in sync(group, entry, increase=3).errors["acme"]
+    assert limit_of(group, sync(group, entry, increase=1.11)) == (1.11, "daily")
+
+
+def test_ending_an_increase_keeps_a_limit_from_before_max_limit():
+    before = sync(UNCAPPED, DAILY | {"limit": 100}, increase=200)
+    ended = sync_roster(GROUP, before.roster, {"acme": {}}, NOW, limit_increases={"acme": None})
+    assert limit_of(GROUP, ended) == (100, "daily")
 
 
 def test_a_top_up_of_exactly_max_limit_is_accepted():
