@@ -61,11 +61,12 @@ SECTION_ALIASES: Mapping[str, str] = {
     "show-compliance-with-a-90-day-rule": "compliance",
     "spending-readings": "when-an-old-key-counts-as-unused",
     "stop-rotator": "stop-the-daemon",
+    "take-over-an-existing-key": "add-another-application",
     "the-hardened-service": "restrictions-of-the-service",
     "try-the-quickstart-in-the-sandbox": "without-an-account",
     "what-rotator-reports": "when-notifications-are-sent",
 }
-"""Anchors of sections that 0.6.0 to 0.8.0 had, with the anchors that replace them."""
+"""Anchors of sections that earlier releases had, with the anchors that replace them."""
 
 _HEADING = re.compile(r"(#{1,6}) +(.+)")
 _HIDDEN_LINE = re.compile(r"^(?:<!--.*-->\n|!\[.*\)\n\n)", re.MULTILINE)

@@ -203,7 +203,9 @@ def _print_old_keys(heading: str, entries: Sequence[OldKeyEntry]) -> None:
 def _print_remaining_keys(entries: Sequence[OldKeyEntry]) -> None:
     """Print the old keys that were not deleted, and how to delete them later."""
     _print_old_keys("These old keys remain at OpenRouter", entries)
-    echo("Save this list, and delete each key in OpenRouter's console once it is unused.")
+    echo(
+        "Save this list, and delete each key in OpenRouter's console once its application has switched."
+    )
 
 
 def _print_other_keys(keys: Sequence[RemainingKey]) -> None:

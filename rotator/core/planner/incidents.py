@@ -144,7 +144,7 @@ def _was_disabled_by_operator(snapshot: Snapshot, entry: RetiringKey) -> bool:
 
 def _describe_ended_stop(target: Target) -> str:
     """Return that a disabled key's replacement can spend, and how to stop it despite removals."""
-    step = f"run `rotator hold {target.name} --why REASON`, and then disable the new key"
+    step = f"run `rotator hold {target.name} --why REASON`, and then disable the new key in the console"
     if target.is_customer:
         step = f"run `rotator customer suspend {target.name}`"
     return (

@@ -33,6 +33,8 @@ def test_use_within_the_grace_period_and_an_idle_application_raise_no_warning(ap
     use_old_key(app, old_key, hours=23)
     app.wait()
     app.drain()
+    assert app.stand.works(old_key)
+    app.wait(days=5)
     assert not app.stand.works(old_key)
 
 

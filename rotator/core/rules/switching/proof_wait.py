@@ -76,7 +76,9 @@ def describe_proof_wait(snapshot: Snapshot, entry: RetiringKey) -> str:
     """Return a sentence on what an old key waits for, or "" if it does not wait."""
     if (deadline := find_proof_deadline(snapshot, entry)) is None:
         return ""
+    is_shared = snapshot.peer_entries.get(entry.hash)
+    caveat = " Another target that had this key can disable it sooner." if is_shared else ""
     return (
         "The old key waits for a newer key to spend, which proves that the application "
-        f"has switched, but at most until {deadline:%Y-%m-%d at %H:%M} UTC."
+        f"has switched, but at most until {deadline:%Y-%m-%d at %H:%M} UTC.{caveat}"
     )

@@ -292,7 +292,7 @@ def test_unreadable_file_is_reported_but_does_not_keep_the_key(user, notificatio
     assert NOT_SWITCHED in notifications[-1]["message"]
     assert f"cannot read {user.env}" in user.run("status", code=3)
     assert user.account.works(user.hash)
-    user.wait(days=5)
+    user.wait(days=8)
     assert not user.account.works(user.hash)
     user.run("rotate", "billing")
     assert NOT_SWITCHED not in user.run("status"), "only the imported key can be in the file"

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.model.request import OperatorRequest, RollbackSelection
-from tests.support.engine.harness import EngineHarness, target
+from tests.support.engine.harness import FIELD, PATH, EngineHarness, target
 from tests.support.fakes.faults import Kind, nth
 
 HOUR = timedelta(hours=1)
@@ -66,3 +66,16 @@ def test_recovery_advises_no_rotation_of_a_removed_target(caplog):
     engine.targets = (replace(target(), is_configured=False),)
     assert engine.run().ledger.claim is None
     assert "rotator rotate" not in caplog.text
+
+
+def test_the_advice_repeats_the_permission_to_overwrite_a_foreign_value(caplog):
+    engine = EngineHarness()
+    engine.run()
+    engine.vault.put(PATH, {FIELD: "changeme", "OTHER": "stays"})
+    engine.exempt_keys.add(engine.served_hash())
+    engine.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
+    engine.run(request=OperatorRequest(overwrite_foreign=True))
+    assert engine.faults.hit
+    engine.clock.advance(HOUR)
+    engine.run()
+    assert f"request, run `rotator rotate {target().name} --overwrite-foreign`" in caplog.text
