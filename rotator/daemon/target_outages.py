@@ -16,12 +16,12 @@ from rotator.core.model.alerts import (
     name_outage_subject,
 )
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.outages import OutageKind, TargetOutage, is_in_service
+from rotator.core.planner.outages import OutageKind, TargetOutage, describe_paused_lost_keys
 from rotator.core.reasons import Reason
 from rotator.core.rules.delivery_retries import (
     describe_failure_after_revocation,
 )
-from rotator.core.rules.switching.losses import Need, is_known_to_work, list_lost_keys
+from rotator.core.rules.switching.losses import is_known_to_work
 from rotator.core.spending.limit_alerts import find_unresolved_stop
 
 # 0.15.0 and 0.16.0, in this order, would resolve these outages under any subject that they know.
@@ -41,8 +41,8 @@ def collect_target_outages(
     if snapshot.target.is_customer and not snapshot.has_delivery_steps:
         return {}  # saves work at each poll, because there can be thousands
     alerts = [alert for outage in outages if (alert := _build_outage_alert(snapshot, outage))]
-    if not outages and is_in_service(snapshot):
-        alerts += _list_lost_key_warnings(snapshot)
+    warnings = describe_paused_lost_keys(snapshot, outages)
+    alerts += (_build_lost_key_warning(snapshot, key, text) for key, text in warnings.items())
     if snapshot.target.is_customer and (text := describe_failure_after_revocation(snapshot)):
         alerts.append(_build_customer_delivery_alert(snapshot, text))
     return {
@@ -79,18 +79,15 @@ def _name_lost_key_subject(snapshot: Snapshot, key_hash: str) -> str:
     return subject.format(snapshot.target.name)
 
 
-def _list_lost_key_warnings(snapshot: Snapshot) -> Iterator[Alert]:
+def _build_lost_key_warning(snapshot: Snapshot, key_hash: str, text: str) -> Alert:
     """Warn under the outage's name, so that an outage that fades into a warning is sent only once."""
-    target_name = snapshot.target.name
-    for entry, loss in list_lost_keys(snapshot, Need.PAUSED):
-        yield Alert(
-            _name_lost_key_subject(snapshot, entry.hash),
-            name_finding_alert(Reason.NOT_SWITCHED, entry.hash),
-            f"{target_name}: {loss}. It was still used on {entry.last_used_at:%Y-%m-%d at %H:%M} "
-            "UTC. Check that the application has loaded its new key, or its next request fails.",
-            AlertSeverity.FAULT,
-            format_headline(target_name, "a recently used old key no longer works"),
-        )
+    return Alert(
+        _name_lost_key_subject(snapshot, key_hash),
+        name_finding_alert(Reason.NOT_SWITCHED, key_hash),
+        f"{snapshot.target.name}: {text}",
+        AlertSeverity.FAULT,
+        format_headline(snapshot.target.name, "a recently used old key no longer works"),
+    )
 
 
 def _name_pending_delivery(snapshot: Snapshot) -> str:
