@@ -32,6 +32,7 @@ _GROUP_HAS_PLANS_MESSAGE = (
     "this group has plans, so a customer's own limit, period or policy is ignored: assign a plan, "
     "or use --until for a temporary limit increase"
 )
+_LAG_HINT = "if the customer has just spent, repeat the command in a few minutes instead"
 _REMOVED_PLAN_MESSAGE = (
     "has a plan that is no longer configured, so the customer's own limit, period or policy is "
     "ignored: add --plan default"
@@ -101,9 +102,15 @@ class CustomerEditor:
             ):
                 subjects[customer_id] = ErrorSubject(related=("limit",))
                 ineffective[customer_id] = describe_exceeded_cap(group, customer)
+        lagging = {
+            name: f"{requested.errors[name]}; {_LAG_HINT}"
+            for name in requested.over_max_limit
+            if name in roster.customers
+        }
         if requested.errors or ineffective:
             raise CustomerValidationError(
-                {**ineffective, **requested.errors}, {**subjects, **requested.error_subjects}
+                {**ineffective, **requested.errors, **lagging},
+                {**subjects, **requested.error_subjects},
             )
         # Then validate them together with each customer's other settings in the current list.
         errors: dict[str, str] = {}

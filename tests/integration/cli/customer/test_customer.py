@@ -412,6 +412,8 @@ def test_no_customer_can_be_given_more_than_max_limit(
     for verb, name in (("set", "acme"), ("add", "new")):
         result = stand.call("customer", verb, name, *words)
         assert (result.exit_code, expected_message in " ".join(result.output.split())) == (2, True)
+        is_top_up = verb == "set" and "unspent" in expected_message
+        assert ("repeat the command" in " ".join(result.output.split())) is is_top_up
 
 
 @pytest.mark.usefixtures("fixed_date")
