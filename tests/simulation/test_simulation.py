@@ -202,7 +202,12 @@ def test_a_shared_key_that_is_deleted_between_its_verification_and_a_rollback_is
 
 
 def test_a_target_works_after_an_emergency_resumes_it_during_the_disable_of_its_key() -> None:
-    sim, broken = run_scenario(generate_scenario(1798815338120))
+    scenario = generate_scenario(1798815338120)
+    # The operator's actions are timed by the number of a call, which any additional call shifts.
+    injections = tuple(
+        step if step.call else replace(step, number=step.number + 2) for step in scenario.injections
+    )
+    sim, broken = run_scenario(replace(scenario, injections=injections))
     assert broken is None
     assert sim.checker._lost_deactivations
     assert sim.account.accepts(sim.checker.serving["app0"])

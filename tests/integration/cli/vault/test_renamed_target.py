@@ -38,6 +38,7 @@ def test_a_rename_works_without_permission_to_write_the_former_ledger(
     assert "shop" not in run(stand, "spend")
     assert stand.document("status")["unaccounted_keys"] == []
     run(stand, "release", "web")
+    stand.sandbox.account.spend(stand.served("shop"), 1.0)
     for _ in range(2):
         advance_clock(timedelta(days=2))
         run(stand, "run", "--once")
