@@ -162,7 +162,7 @@ def test_the_status_explains_the_wait_without_a_finding():
     assert "at most until 2026-06-13 at 12:00 UTC" in status.retiring[0].proof_wait
 
 
-@pytest.mark.parametrize(("days_idle", "is_named"), [(5, True), (2, False)])
+@pytest.mark.parametrize(("days_idle", "is_named"), [(5, True), (4.5, True), (2, False)])
 def test_the_log_names_the_wait_only_after_a_check_has_looked_up_the_new_key(days_idle, is_named):
     observed = rotated(keys=(), looked_at=NOW, last_used_at=NOW - days_idle * DAY)
     (wait,) = list_drain_waits(observed, observed.ledger)
