@@ -335,8 +335,9 @@ def _get_reached_limit(snapshot: Snapshot) -> tuple[float | None, LimitReset | N
 
 def _covers_warning(warning: LimitWarning, other: LimitWarning) -> bool:
     """Return whether `warning` has the limit and period of `other`, and is at least as high."""
-    same_limit = (warning.since, warning.limit) == (other.since, other.limit)
-    return same_limit and warning.share >= other.share
+    # A day, a week and a month can start at the same time.
+    same_period = (warning.reset, warning.since) == (other.reset, other.since)
+    return same_period and warning.limit == other.limit and warning.share >= other.share
 
 
 def _is_warning_outdated(snapshot: Snapshot, warning: LimitWarning) -> bool:

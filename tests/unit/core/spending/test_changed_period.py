@@ -11,7 +11,7 @@ from rotator.core.spending.byok import build_byok_alerts, plan_byok_warning
 from rotator.core.spending.limit_alerts import build_limit_alert
 from rotator.core.spending.thresholds import check_limit_exhausted, plan_limit_warning
 from rotator.core.target import KeySettings
-from tests.support.samples.builders import HOUR, A, after, key_lookups, ledger
+from tests.support.samples.builders import DAY, HOUR, A, after, key_lookups, ledger
 from tests.unit.core.spending.builders import MONTHLY, key, listing_snapshot
 
 JUNE = datetime(2026, 6, 1, tzinfo=UTC)
@@ -25,15 +25,15 @@ period_sources = pytest.mark.parametrize(
 )
 
 
-def observe(served, settings, stored):
-    observed = listing_snapshot(served, settings=settings, stored_ledger=stored, now=JUNE + HOUR)
+def observe(served, settings, stored, now=JUNE + HOUR):
+    observed = listing_snapshot(served, settings=settings, stored_ledger=stored, now=now)
     return replace(observed, lookups=key_lookups(served))
 
 
-def settle(served, settings, stored):
+def settle(served, settings, stored, now=JUNE + HOUR):
     """Return the snapshot after all planned changes of warnings."""
     for _ in range(3):
-        observed = observe(served, settings, stored)
+        observed = observe(served, settings, stored, now)
         if (plan := plan_limit_warning(observed) or plan_byok_warning(observed)) is None:
             return observed
         stored = after(observed, plan)
@@ -51,8 +51,9 @@ def test_warnings_about_another_period_are_ignored_and_cleared(settings):
 
 @period_sources
 @pytest.mark.parametrize("warning", [LIFETIME_WARNING, DAILY_WARNING])
-def test_a_limit_that_is_still_spent_is_reported_for_its_new_period(settings, warning):
-    observed = settle(key(A, 20.0), settings, ledger(warned=warning))
+@pytest.mark.parametrize("now", [JUNE + HOUR, JUNE + DAY + HOUR], ids=["same day", "next day"])
+def test_a_limit_that_is_still_spent_is_reported_for_its_new_period(settings, warning, now):
+    observed = settle(key(A, 20.0), settings, ledger(warned=warning), now)
     assert "until 1 July" in check_limit_exhausted(observed).detail
     assert build_limit_alert(observed).name == "limit 100 of 20 2026-06-01"
 
