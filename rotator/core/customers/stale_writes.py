@@ -195,11 +195,32 @@ def restore_roster_settings(
             listed = try_parse_settings(fields.get(name, {})) or {}
             defaults = dict.fromkeys(listed.keys() & SETTING_PARSERS.keys(), DEFAULT)
             settings = defaults | settings
-            has_prepaid_plan = group.includes_prepaid_plan(settings.get("plan"))
-            if has_prepaid_plan and not group.is_prepaid(roster.customers[name]):
-                settings.pop("limit", None)  # During another plan, only the list has the credit.
+            if _is_credit_only_listed(group, roster.customers[name]):
+                settings.pop("limit", None)
             restored[name] = {**listed, **settings}
     return restored
+
+
+def restore_listed_credit(
+    group: Group,
+    roster: Roster,
+    fields: Mapping[str, Any],
+    previous_fields: Mapping[str, Any],
+    names: Collection[str],
+) -> dict[str, Any]:
+    """Return a repaired list with the credit that only the version before the stale write has."""
+    restored = dict(fields)
+    for name in fields.keys() & names & roster.customers.keys():
+        previous = try_parse_settings(previous_fields.get(name)) or {}
+        if "limit" in previous and _is_credit_only_listed(group, roster.customers[name]):
+            restored[name] = {**fields[name], "limit": previous["limit"]}
+    return restored
+
+
+def _is_credit_only_listed(group: Group, customer: Customer) -> bool:
+    """Return whether a customer is on another plan for a time, so that the roster lacks the credit."""
+    has_prepaid_plan = group.includes_prepaid_plan(customer.schedules.get("plan"))
+    return has_prepaid_plan and not group.is_prepaid(customer)
 
 
 def _to_list_entry(customer: Customer | None) -> dict[str, Any] | None:

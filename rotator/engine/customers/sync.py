@@ -24,6 +24,7 @@ from rotator.core.customers.stale_writes import (
     differs_from_roster,
     extend_write_history,
     replay_list_versions,
+    restore_listed_credit,
 )
 from rotator.core.customers.sync import may_lower_limits, sync_roster
 from rotator.core.ledger.model import SpendingReading
@@ -182,6 +183,9 @@ def _evaluate_customer_list(
             )
             stale_write = StaleWrite(secret.version, now, tuple(sorted_ids))
             previous_fields = reveal_list_fields(context.secrets.read(path, secret.version - 1))
+            corrected = restore_listed_credit(
+                group, replayed, corrected, previous_fields, reverted_ids
+            )
             # Restore the customers that the stale copy lacks, with their other fields from the
             # previous version.
             lost = {

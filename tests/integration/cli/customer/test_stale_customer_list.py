@@ -130,3 +130,21 @@ def test_the_suggested_command_restores_the_stale_list(
     vault(command)
     stand.call("run", "--once")
     assert not disabled_customers(stand)
+
+
+@pytest.mark.parametrize("copied", [{"plan": "free"}, {"plan": "credit", "limit": 40}])
+def test_the_repair_keeps_credit_that_was_bought_before_a_temporary_plan(stand, copied):
+    stand.write([], policy=CALM, more=GROUP + PLANS + "[group.plan.credit]\nprepaid = true\n")
+    outdated = {"acme": copied, "beta": {"state": "active"}}
+    stand.sandbox.vault.write("customers", outdated)
+    for command in (
+        "run --once",
+        "customer set acme --plan credit --limit 100",
+        "customer set acme --plan pro --until 2099-01-01",
+        "customer suspend beta",
+    ):
+        assert stand.call(*command.split()).exit_code == 0
+    stand.sandbox.vault.write("customers", outdated)
+    assert "outdated copy" in " ".join(stand.call("run", "--once").output.split())
+    assert stand.call("customer", "set", "acme", "--plan", "credit").exit_code == 0
+    assert limit(stand, "acme") == 100
