@@ -68,6 +68,7 @@ def test_the_manuals_emergency_stop_survives_a_removal(drill):
     drill.run(*hold)
     drill.account.set_disabled(drill.loaded_hash("shop"), disabled=True)
     assert remove_key(drill) is None
+    assert "is on hold" in drill.notifications[-1].partition("`rotator rotate")[0]
     drill.run(*rotate)
     drill.run(*release)
     assert drill.machine.works(drill.loaded_key("shop"))

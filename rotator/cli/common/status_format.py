@@ -143,7 +143,11 @@ def print_state_counts(rows: list[StatusRow], shown_rows: list[StatusRow]) -> No
         hidden_count = counts.total() - shown_count
         hidden_note = f" ({hidden_count} not shown, see --all)" if hidden_count else ""
         label = "customers in the table" if is_customer else pluralize(counts.total(), "target")
-        echo(f"{label}: {summary}{hidden_note}")
+        # An outage changes no state, so the line could otherwise say that all targets are ok.
+        down_count = 0 if is_customer else sum(bool(row.view.outages) for row in rows)
+        verb = "has" if down_count == 1 else "have"
+        outage_note = f"; {down_count} {verb} an outage" if down_count else ""
+        echo(f"{label}: {summary}{hidden_note}{outage_note}")
 
 
 def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None:

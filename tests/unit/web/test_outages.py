@@ -98,6 +98,14 @@ def test_only_the_rejected_key_has_grey_bars():
     assert "grace" not in page.one("svg", "life").text
 
 
+def test_a_lost_key_that_had_paused_is_explained_and_grey_but_changes_no_state():
+    page = render(with_status(Sample(), lost_key_warnings={digest("shop before"): "Check it."}))
+    assert "healthy" in page.one("h1").text
+    assert "Check it." in texts(page, "p", "why")
+    assert bars(page) == {"fine", "served", "ahead", "rejected"}
+    assert "grace" not in page.one("svg", "life").text
+
+
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
