@@ -148,8 +148,8 @@ def _describe_ended_stop(target: Target) -> str:
     if target.is_customer:
         step = f"run `rotator customer suspend {target.name}`"
     return (
-        "The removed key was disabled, but the new key works, so that stop has ended. "
-        f"To stop the spending again, {step}."
+        "The removed key had been disabled, which stopped the spending. The new key works, so "
+        f"that stop has ended. To stop the spending again, {step}."
     )
 
 

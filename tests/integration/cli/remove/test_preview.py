@@ -62,10 +62,10 @@ def test_revoking_warns_before_the_confirmation_until_the_daemon_has_reloaded(st
     assert "outage" not in remove(stand, "--revoke")
     record_daemon(stand)
     warning = remove(stand, "--revoke")
-    assert f"the running daemon has {NAME}" in warning
+    assert f"the running daemon has the target {NAME}" in warning
     assert "without --revoke, send the daemon SIGHUP, and then" in warning
     assert "outage" not in remove(stand, "--yes")
-    assert f"the running daemon may still have {NAME}" in remove(stand, "--revoke")
+    assert f"the running daemon may still have the target {NAME}" in remove(stand, "--revoke")
     record_daemon(stand)
     assert "outage" not in remove(stand, "--revoke")
     assert not stand.issued()[first_key]["disabled"]
