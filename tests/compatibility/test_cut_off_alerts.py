@@ -113,3 +113,15 @@ def test_a_key_that_is_lost_in_its_grace_period_is_reported_once(
 
     assert list_reported(receiver) == sorted(names)
     assert list_reported(pager) == ["limited", "shop"]
+
+
+def test_a_recurring_removal_is_reported_once(stand, receiver, run, alternate):
+    lists = configure_lists(stand.folder, to=receiver)
+    stand.write(["shop", "worker", "tagger"], more=f"[notify]\n{lists}")
+    run()
+    for _ in range(3):
+        stand.sandbox.vault.write("apps/shop", {"DATABASE": "shop"})
+        run()
+    alternate("0.16.0")
+    is_recurring = ["keeps being removed" in message["body"] for message in receiver.messages]
+    assert is_recurring == [False, False, True]
