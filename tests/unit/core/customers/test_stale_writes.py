@@ -17,6 +17,7 @@ from rotator.core.customers.stale_writes import (
     extend_write_history,
     find_reverted_customers,
     replay_list_versions,
+    restore_listed_credit,
     restore_roster_settings,
 )
 from rotator.core.customers.sync import sync_roster
@@ -256,6 +257,21 @@ def test_repairing_a_stale_list_keeps_the_credit_that_follows_a_temporary_plan()
     assert history.upload(history.first) == {"acme", "beta"}
     history.next_day()
     assert history.roster.customers["beta"].limit == 40
+
+
+@pytest.mark.parametrize(
+    ("entry", "previous", "limit"),
+    [
+        (scheduled("pro", "credit", limit=40), {"beta": {"limit": 100}}, 100),
+        (scheduled("pro", "credit", limit=40), {"beta": ON}, 40),
+        (scheduled("pro", "credit", limit=40), {}, 40),
+        ({"plan": "credit", "limit": 40}, {"beta": {"limit": 100}}, 40),
+    ],
+)
+def test_the_previous_version_supplies_only_credit_that_the_roster_lacks(entry, previous, limit):
+    history = History(entry)
+    restored = restore_listed_credit(LIFETIME, history.roster, history.fields, previous, ["beta"])
+    assert restored == history.fields | {"beta": history.fields["beta"] | {"limit": limit}}
 
 
 # --- histories -----------------------------------------------------------------------------------

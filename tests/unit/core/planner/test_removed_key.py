@@ -6,10 +6,12 @@ import pytest
 
 from rotator.core.model.snapshot import KeyLookupResult, ObservedValue
 from rotator.core.planner.incidents import find_incident
+from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason
 from tests.support.samples.builders import (
     DAY,
     DELETED,
+    HELD,
     NO_SECRET,
     NOW,
     A,
@@ -21,6 +23,7 @@ from tests.support.samples.builders import (
     plan,
     retiring,
     snapshot,
+    with_ledger,
 )
 
 
@@ -79,3 +82,11 @@ def test_a_missing_secret_from_which_no_key_was_removed_ends_no_stop(old_keys):
     detail = describe(*old_keys, key=key, secret=DELETED)
     assert "was deleted" in detail
     assert "stop has ended" not in detail
+
+
+@pytest.mark.parametrize("hold", [HELD, None])
+def test_the_advice_to_rotate_names_a_hold(hold):
+    observed = with_ledger(observe(retiring(A, Reason.WITHDRAWN), key=issued()), hold=hold)
+    findings = build_target_status(observed, plan(observed)).findings
+    (advice,) = (finding.detail for finding in findings if "rotator rotate" in finding.detail)
+    assert ("is on hold" in advice) is bool(hold)
