@@ -30,6 +30,7 @@ COMMITS = {
     "0.14.0": "6df1b617",
     "0.15.0": "39ed135d",
     "0.16.0": "84e21ec7",
+    "0.17.0": "ec921cb6",
 }
 """The last commit of each release, oldest first."""
 
