@@ -1,4 +1,4 @@
-"""Each row of the manual's table on whether an application has switched."""
+"""Each row of the manual's tables on the wait for a newer key, and on lost keys."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import AccessState
 from rotator.daemon.target_outages import collect_target_outages
-from tests.support.paths import ROOT
+from tests.support.docs.markdown import part
 from tests.support.samples.builders import (
     DAY,
     HOUR,
@@ -34,14 +34,23 @@ from tests.support.samples.builders import (
 POLICY = policy(grace=4 * DAY)
 
 
-def observe(used_after, idle, *, spent=1.0, new_spent=0.0, is_lost=False):
+def observe(
+    used_after,
+    idle,
+    *,
+    spent=1.0,
+    new_spent=0.0,
+    is_lost=False,
+    why=Reason.SUPERSEDED,
+    name="billing",
+):
     """Observe an old key that was last used some time after its replacement, and is idle since."""
     used_at = NOW - idle
-    entry = retiring(B, since=used_at - used_after, last_used_at=used_at, usage=spent)
+    entry = retiring(B, why, since=used_at - used_after, last_used_at=used_at, usage=spent)
     old = issued(B, last_used_at=used_at, usage=spent, disabled=is_lost)
     return snapshot(
         ledger(retiring=(entry,), policy=RetirementPolicy.from_policy(POLICY)),
-        target=target(policy=POLICY),
+        target=target(policy=POLICY, name=name),
         lookups=key_lookups(issued(A, usage=new_spent), old),
     )
 
@@ -52,46 +61,74 @@ def list_alert_types(observed, *findings):
     return [alert.severity.notification_type.name for found in alert_sets for alert in found.alerts]
 
 
-SCENARIOS = {
-    "A newer key has spent": {"used_after": 5 * DAY, "idle": HOUR, "new_spent": 0.01},
-    "The old key was used late": {"used_after": 5 * DAY, "idle": 2 * DAY},
-    "The old key has never spent": {"used_after": DAY, "idle": HOUR, "spent": 0.0},
-    "The old key was kept, and used within three hours": {"used_after": DAY, "idle": 3 * HOUR},
-    "The old key was kept, and used within two days": {"used_after": DAY, "idle": 2 * DAY},
-    "Otherwise": {"used_after": DAY, "idle": 2 * DAY + 4 * HOUR},
+WAITS = {
+    "Belongs to a customer": {"used_after": 5 * DAY, "name": "customers/acme"},
+    "Was named by `add --replaces`": {"used_after": DAY, "spent": 0.0, "why": Reason.REQUESTED},
+    "Was used *late*": {"used_after": 5 * DAY, "spent": 0.0},
+    "Has never spent": {"used_after": DAY, "spent": 0.0},
+    "Is any other key": {"used_after": DAY},
 }
 IS_DISABLED_AFTER_FIVE_AND_NINE_DAYS = {
-    "None": [True, True],
-    "Limited": [False, True],
-    "Unlimited": [False, False],
+    "No": [True, True],
+    "For": [False, True],
+    "Indefinitely": [False, False],
+}
+
+KEPT = "Over `drain.quiet_for` after its replacement"
+LOSSES = {
+    "Late, and within two days": {"used_after": 5 * DAY, "idle": 2 * DAY},
+    f"{KEPT}, and within three hours": {"used_after": DAY, "idle": 3 * HOUR},
+    f"{KEPT}, and within two days": {"used_after": DAY, "idle": 2 * DAY},
+    "At any other time": {"used_after": DAY, "idle": 2 * DAY + 4 * HOUR},
 }
 ALERT_TYPES = {"Nothing": [], "Warning": ["WARNING"], "Outage": ["FAILURE"]}
 
 
-def read_rows():
-    """Return the first word of the other cells, by each row's first cell."""
-    page = (ROOT / "docs/old-keys.md").read_text()
-    table = page.partition("| Evidence |")[2].partition("\n\n")[0]
-    rows = re.findall(r"(?m)^\| (.+) \| (\w+).* \| (\w+).* \|$", table)
-    return {evidence: results for evidence, *results in rows}
+def read_rows(heading):
+    """Return the first word of each row's second cell, by the row's first cell."""
+    table = part("docs/old-keys.md", f"| {heading} |")
+    return dict(re.findall(r"(?m)^\| (.+) \| (\w+).* \|$", table))
+
+
+def read_waits():
+    return read_rows("The old key")
+
+
+def read_reports():
+    return read_rows("The lost key was last used")
+
+
+def is_disabled(observed):
+    return isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_every_row_has_a_scenario():
-    assert list(read_rows()) == list(SCENARIOS)
+    assert list(read_waits()) == list(WAITS)
+    assert list(read_reports()) == list(LOSSES)
 
 
-@pytest.mark.parametrize("row", SCENARIOS)
+@pytest.mark.parametrize("row", WAITS)
 def test_an_idle_key_waits_as_the_manual_says(row):
-    plans = (plan(observe(**SCENARIOS[row] | {"idle": days * DAY})) for days in (5, 9))
-    is_disabled = [isinstance(planned.action, DisableOldKey) for planned in plans]
-    assert is_disabled == IS_DISABLED_AFTER_FIVE_AND_NINE_DAYS[read_rows()[row][0]]
+    results = [is_disabled(observe(**WAITS[row], idle=days * DAY)) for days in (5, 9)]
+    assert results == IS_DISABLED_AFTER_FIVE_AND_NINE_DAYS[read_waits()[row]]
 
 
-@pytest.mark.parametrize("row", SCENARIOS)
+@pytest.mark.parametrize("row", WAITS)
+def test_a_newer_key_s_spending_ends_each_wait(row):
+    assert is_disabled(observe(**WAITS[row], idle=5 * DAY, new_spent=0.01))
+
+
+@pytest.mark.parametrize("row", LOSSES)
 def test_a_lost_key_is_reported_as_the_manual_says(row):
-    assert list_alert_types(observe(**SCENARIOS[row])) == []
-    lost = observe(**SCENARIOS[row], is_lost=True)
-    assert list_alert_types(lost) == ALERT_TYPES[read_rows()[row][1]]
+    assert list_alert_types(observe(**LOSSES[row])) == []
+    lost = observe(**LOSSES[row], is_lost=True)
+    assert list_alert_types(lost) == ALERT_TYPES[read_reports()[row]]
+
+
+@pytest.mark.parametrize("row", LOSSES)
+@pytest.mark.parametrize("spending", [{"spent": 0.0}, {"new_spent": 0.01}], ids=str)
+def test_a_lost_key_is_reported_only_if_it_has_spent_and_no_newer_key_has(row, spending):
+    assert list_alert_types(observe(**LOSSES[row], **spending, is_lost=True)) == []
 
 
 PAUSED = observe(DAY, DAY, is_lost=True)
