@@ -442,8 +442,8 @@ def cli(ctx: click.Context, path: Path, log_level: str | None) -> None:
       rotator leaked               # replace and revoke a leaked key
 
     Each key that rotator manages is called a target, and the key that applications currently get is
-    its served key. After a rotation, the old key keeps working for a grace period. Once it is no
-    longer used, rotator disables it and later deletes it.
+    its served key. After a rotation, the old key keeps working for at least a grace period. rotator
+    waits for the application to switch, and then disables the old key and later deletes it.
 
     Run `rotator help COMMAND` for the details of a command.
 

@@ -15,8 +15,8 @@ _PARTS: Mapping[str, tuple[str, ...]] = {
         *("operations", "upgrade", "schedule", "delivery"),
     ),
     "Guide": (
-        *("quickstart", "applications", "monitoring", "changes", "leaked-key", "backup"),
-        *("runbook", "uninstall"),
+        *("quickstart", "applications", "policy", "monitoring", "changes", "leaked-key"),
+        *("backup", "runbook", "uninstall"),
     ),
     "Customers and spending": (
         *("spending", "customers", "customer-signup", "customer-rules", "compliance"),

@@ -30,9 +30,9 @@ def retire(
 ) -> int:
     """Revoke the old keys of the target NAME now, even if they are in use.
 
-    After a rotation, the old key normally keeps working for a grace period. This command disables it
-    immediately, so applications that still use it will fail. The target's current key is not
-    affected. You can undo this with `rotator rollback` until the old key is deleted.
+    After a rotation, the old key normally keeps working for at least a grace period. This command
+    disables it immediately, so applications that still use it will fail. The target's current key
+    is not affected. You can undo this with `rotator rollback` until the old key is deleted.
 
     By default, all old keys of the target are disabled. To disable only one, give its HASH or the
     start of it, as shown by `rotator status NAME`.

@@ -37,8 +37,8 @@ def rollback(
 
     This works until the old key is deleted, and also while the target is on hold. rotator enables the
     old key if necessary, tests it, and restores its value from an earlier version of the secret.
-    Other fields of the secret are not changed. The newer key keeps working for a full grace period,
-    and the rotation schedule restarts.
+    Other fields of the secret are not changed. The newer key keeps working for at least a full
+    grace period, and the rotation schedule restarts.
 
     By default, the most recently replaced key is restored. To restore another old key, give its HASH
     or the start of it, as shown by `rotator status NAME`.

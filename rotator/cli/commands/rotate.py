@@ -114,9 +114,9 @@ def rotate(
     """Replace the key of the target NAME now, regardless of the schedule.
 
     The command creates a new key, writes it to the target's secret and files, and runs the target's
-    hooks. The old key keeps working for the grace period, so that applications have time to switch.
-    The daemon does not have to be running. If another process is changing the target, the command
-    waits until --timeout.
+    hooks. The old key keeps working for at least the grace period, so that applications have time
+    to switch; see `rotator docs policy`. The daemon does not have to be running. If another process
+    is changing the target, the command waits until --timeout.
 
     If the key has leaked, add --compromised to also revoke (disable) all old keys immediately. Other
     targets that use one of these keys get a new key too. With this option, the command waits at
