@@ -59,7 +59,7 @@ class KeyRuleJob:
         self._report = report = enforcer.run(keys, is_resync=has_resync, seconds=seconds)
         if report.error and report.error != previous.error:
             _log.error("%s, will retry: %s", ProblemKind.RULE_FAILED.title, report.error)
-        record_observation(
-            state,
-            AccountObservation(state.config, context.clock.now(), context, rule_report=report),
+        seen = AccountObservation(
+            state.config, context.clock.now(), context, rule=self.read_rule(), rule_report=report
         )
+        record_observation(state, seen)

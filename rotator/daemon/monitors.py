@@ -25,7 +25,7 @@ from rotator.core.spending.key_alerts import (
     name_limit_subject,
 )
 from rotator.core.spending.key_rule import KeyRule, RuleReport
-from rotator.core.spending.rule_alerts import check_rule, check_rule_changes
+from rotator.core.spending.rule_alerts import check_rule, check_rule_changes, check_spared_keys
 from rotator.engine.anomaly_monitor import poll_spend_anomalies
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import AccountListing
@@ -85,7 +85,8 @@ def _monitor_rule(seen: AccountObservation) -> AccountReport | None:
         with suppress(ServiceError):  # The next pass lists the same keys.
             sent = read_alert_record(seen.context.ledgers)[0].sent
             problems += check_rule_changes(report.keys, report.records, sent, seen.now)
-    return AccountReport(tuple(problems))
+    spared = check_spared_keys(seen.rule or KeyRule(), report, seen.now)
+    return AccountReport(tuple(problems), spared)
 
 
 def _monitor_key_limits(seen: AccountObservation) -> AccountReport | None:

@@ -12,14 +12,6 @@ from tests.support.clock import FIXED_DATE
 from tests.support.notifications import configure_lists
 from tests.support.releases.stages import Program
 
-OLD_PROGRAM = """
-from datetime import UTC, datetime, timedelta
-from rotator.adapters.clock import SystemClock
-from rotator.cli import main
-SystemClock.now = lambda _: datetime.now(UTC) + timedelta(seconds={seconds})
-main()
-"""
-
 
 @pytest.fixture
 def run(stand, monkeypatch):
@@ -38,8 +30,7 @@ def alternate(stand, released, run):
         for _ in range(2):
             code = run(minutes=6)
             stand.times.advance(timedelta(minutes=1))
-            program = OLD_PROGRAM.format(seconds=stand.times.shift.total_seconds())
-            old = Program(stand, released(release)).run("run", "--once", python=program)
+            old = Program(stand, released(release)).run_shifted("run", "--once")
             assert "3 targets" in old.stdout, old.stderr
             assert old.returncode == code
 

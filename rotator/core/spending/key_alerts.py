@@ -70,7 +70,7 @@ def check_key_limit(
     crossed = find_crossed_threshold(spent, key.limit, is_exhausted=is_at_limit(key))
     share = select_notified_threshold(crossed, notify_at)
     alert = None
-    # The rule reports that it has disabled a key, or why it could not.
+    # The rule reports that it has disabled or spared a key, or why it could not.
     if share and not is_near_reset(key.limit_reset, now) and not rule.should_disable(key):
         name = f"{short_hash(key.hash)} limit {share} of {_name_limit_period(limit, now)}"
         alert = AlertId(name_limit_subject(key), name, now)

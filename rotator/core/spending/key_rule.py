@@ -61,7 +61,7 @@ class KeyState(StrEnum):
     """The rule has disabled the key, or is about to. Only such a key is ever enabled."""
     ENABLED = "enabled"
     EXEMPT = "exempt"
-    """An operator has enabled the key at its limit, which lasts until the reset."""
+    """An operator has enabled the key at its limit, which spares it until the reset."""
     REVOKED = "revoked"
     """An operator has just revoked the key, so it is disabled again if it is found enabled."""
     IN_DOUBT = "in_doubt"
@@ -78,6 +78,8 @@ class KeyRecord:
         changed_at: when the rule last changed the key.
         since: when `state` began.
         claim: identifies the change that a process is making, until `claimed_until`.
+        disabled_again_at: when the rule disabled a revoked key that it had found enabled. 0.17.0
+            drops this field when it rewrites the record, so only the explanation may depend on it.
     """
 
     limits: tuple[KeyLimit, ...] = ()
@@ -87,6 +89,16 @@ class KeyRecord:
     since: datetime = MIN_TIMESTAMP
     claim: str = ""
     claimed_until: datetime = MIN_TIMESTAMP
+    disabled_again_at: datetime = field(default=MIN_TIMESTAMP, kw_only=True)
+
+    @property
+    def is_disabled_again(self) -> bool:
+        return self.disabled_again_at != MIN_TIMESTAMP
+
+    @property
+    def follows_commands(self) -> bool:
+        """Whether a revocation and `keys enable` must update the record."""
+        return self.state is not KeyState.UNTOUCHED or bool(self.claim) or self.is_disabled_again
 
     @property
     def explains_disabling(self) -> bool:
@@ -95,8 +107,19 @@ class KeyRecord:
             return self.since != MIN_TIMESTAMP  # The time is what remains of a revocation.
         return self.state not in (KeyState.ENABLED, KeyState.EXEMPT)
 
+    def with_command(self, state: KeyState, now: datetime) -> KeyRecord:
+        """Return the record after an operator has revoked or enabled the key."""
+        return replace(self, state=state, since=now, disabled_again_at=MIN_TIMESTAMP)
+
     def without_claim(self) -> KeyRecord:
         return replace(self, claim="", claimed_until=MIN_TIMESTAMP)
+
+    def without_ended_exemption(self, key: IssuedKey, now: datetime) -> KeyRecord:
+        """Record that a reset has ended the exemption, so that a longer period cannot revive it."""
+        if self.state is not KeyState.EXEMPT or not has_reset(key, self.since, now):
+            return self
+        # With a time, the daily notification would list the key as enabled by the rule.
+        return replace(self, state=KeyState.ENABLED, since=MIN_TIMESTAMP)
 
 
 NO_RECORD = KeyRecord()
@@ -182,6 +205,7 @@ def plan_step(
         is_newer = rule is not None and current.changed_at < rule.written_at <= now
         is_held = bool(hold) and now - current.changed_at < hold and not is_newer
         if current.state is KeyState.REVOKED and not key.disabled:
+            current = replace(current, disabled_again_at=now)
             return RuleStep(key, current, current, disabled=True)
         if rule and restored_at and _may_lack_disabling(rule, key, current, restored_at, now):
             current = replace(current, state=KeyState.IN_DOUBT, since=now)
@@ -193,6 +217,7 @@ def plan_step(
 
 def _update_record(key: IssuedKey, record: KeyRecord, now: datetime) -> KeyRecord:
     """Drop what the key contradicts, such as a limit that somebody else has changed."""
+    record = record.without_ended_exemption(key, now)
     state = record.state
     has_expired = key.expires_at is not None and key.expires_at <= now
     if state in (KeyState.DISABLED, KeyState.IN_DOUBT) and (has_expired or not key.disabled):
@@ -201,6 +226,8 @@ def _update_record(key: IssuedKey, record: KeyRecord, now: datetime) -> KeyRecor
         state = KeyState.IN_DOUBT if may_be_late else KeyState.ENABLED
     elif state is KeyState.REVOKED and key.disabled and now - record.since > _LATE_REQUEST_PERIOD:
         state = KeyState.UNTOUCHED
+    if has_expired or not key.disabled:
+        record = replace(record, disabled_again_at=MIN_TIMESTAMP)
     limits = tuple(limit for limit in record.limits if limit.matches_key(key))
     return replace(record.without_claim(), limits=limits, state=state)
 
@@ -241,8 +268,7 @@ def _plan_state(
         return None
     if key.disabled or rule is None or not rule.should_disable(key):
         return None
-    is_exempt = record.state is KeyState.EXEMPT and not has_reset(key, record.since, now)
-    if is_exempt or is_near_reset(key.limit_reset, now):
+    if record.state is KeyState.EXEMPT or is_near_reset(key.limit_reset, now):
         return None
     disabled = replace(record, state=KeyState.DISABLED, since=now, changed_at=now)
     return RuleStep(key, disabled, disabled, disabled=True)
@@ -290,6 +316,11 @@ def _find_reset(key: IssuedKey, after: datetime) -> datetime | None:
 
 def explain_disabled(key: IssuedKey, record: KeyRecord, now: datetime) -> str:
     """Return why the rule has disabled a key and until when, as a sentence's predicate, or ""."""
+    if key.disabled and record.is_disabled_again:
+        return (
+            "was disabled again, because it had been enabled after its revocation. Unless the key "
+            f"has leaked, you can undo the revocation with `rotator keys enable {short_hash(key.hash)}`"
+        )
     if key.disabled and record.state is KeyState.IN_DOUBT:
         return (
             "stays disabled, because its record is outdated or damaged, and may lack a revocation. "

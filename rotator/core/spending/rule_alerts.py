@@ -13,13 +13,15 @@ from rotator.core.keys.model import (
     label_key,
 )
 from rotator.core.model.account_problems import AccountProblem, AlertId, ProblemKind
-from rotator.core.model.alerts import SentAlerts
+from rotator.core.model.alerts import AlertSet, SentAlerts
 from rotator.core.scheduling.timestamps import parse_timestamp
-from rotator.core.spending.key_alerts import UNMANAGED_SUBJECT_PREFIX
+from rotator.core.spending.key_alerts import UNMANAGED_SUBJECT_PREFIX, check_key_limit
 from rotator.core.spending.key_rule import (
     NO_RECORD,
     KeyRecord,
+    KeyRule,
     KeyState,
+    RuleReport,
     explain_disabled,
     has_reset,
     is_at_limit,
@@ -50,10 +52,14 @@ def check_rule(
             continue
         name = f"{record.state} {record.since:%Y-%m-%d %H:%M:%S}"
         advice = ""
-        if record.state is KeyState.DISABLED and has_reset(key, record.since, now - _OVERDUE_AFTER):
+        is_stopped = record.state is KeyState.DISABLED
+        if record.is_disabled_again:
+            # The state changes an hour after the revocation, which must not repeat the alert.
+            name = f"again {record.disabled_again_at:%Y-%m-%d %H:%M:%S}"
+        elif is_stopped and has_reset(key, record.since, now - _OVERDUE_AFTER):
             name += " overdue"
             why = "is still disabled, although its limit has reset: run `rotator run --once`"
-        elif record.state is KeyState.DISABLED and is_at_limit(key):
+        elif is_stopped and is_at_limit(key):
             amount = format_limit_argument("AMOUNT", key.limit_reset)
             advice = _REMEDIES.format(short_hash(key.hash), amount)
         subject = f"{UNMANAGED_SUBJECT_PREFIX}disabled {short_hash(key.hash)}"
@@ -62,6 +68,27 @@ def check_rule(
     if error:
         alert = AlertId("*key rule", str(now.date()), now)
         yield AccountProblem(ProblemKind.RULE_FAILED, error, alert=alert)
+
+
+def check_spared_keys(rule: KeyRule, report: RuleReport, now: datetime) -> dict[str, AlertSet]:
+    """Return the alerts, by subject, about keys that only `keys enable` saves from being disabled.
+
+    The views already show such a key as at its limit. The subject is not that of the key's other
+    limit alerts, because 0.17.0 would resolve the alert there, and it would be sent again.
+    """
+    alert_sets = {}
+    for key in report.keys.values():
+        record = report.records.get(key.hash, NO_RECORD)
+        if record.without_ended_exemption(key, now).state is not KeyState.EXEMPT:
+            continue
+        subject = f"{UNMANAGED_SUBJECT_PREFIX}spared {short_hash(key.hash)}"
+        alert_sets[subject] = AlertSet(now)
+        # Like the alert about a disabling, which it replaces, this one ignores `notify_at`.
+        problem = check_key_limit(key, KeyRule(), (100,), now)
+        if rule.should_disable(key) and problem is not None and problem.alert is not None:
+            alert_id = AlertId(subject, f"{problem.alert.name} {key.limit_reset or 'never'}", now)
+            alert_sets[subject] = AlertSet(now, (problem.build_alert(alert_id),))
+    return alert_sets
 
 
 def check_rule_changes(

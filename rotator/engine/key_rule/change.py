@@ -87,7 +87,9 @@ def _send(context: Context, step: RuleStep, precondition: Callable[[], None]) ->
         )
         return
     event_type = KeyDisable if step.disabled else KeyEnable
-    intent = event_type(phase=Phase.INTENT, op=f"{context.new_id()}/over-limit", key_hash=key.hash)
+    # The log takes the cause from this name, and a revoked key is not disabled for its limit.
+    name = "disable" if step.result.is_disabled_again else "over-limit"
+    intent = event_type(phase=Phase.INTENT, op=f"{context.new_id()}/{name}", key_hash=key.hash)
     change_key_without_claim(context, key, intent, precondition)
 
 

@@ -22,7 +22,7 @@ from rotator.errors import STORE, RejectedError, ServiceError, TransientError
 
 HASH_DIGITS = "0123456789abcdef"
 
-_TIMES = ("capped_at", "changed_at", "since", "claimed_until")
+_TIMES = ("capped_at", "changed_at", "since", "claimed_until", "disabled_again_at")
 
 
 def read_records(context: Context, hashes: Iterable[str] = HASH_DIGITS) -> dict[str, KeyRecord]:
@@ -68,7 +68,7 @@ def may_enable_later(context: Context, key: IssuedKey, *, has_rule: bool) -> boo
         return has_rule  # 0.1.0's policy does not cover the records
     except ServiceError:
         return has_rule or (key.disabled and bool(key.limit))
-    return record.state is not KeyState.UNTOUCHED or bool(record.claim)
+    return record.follows_commands
 
 
 def may_be_enabled_elsewhere(context: Context, key: IssuedKey) -> bool:
@@ -98,9 +98,7 @@ def cancel_enabling(context: Context, key_hash: str) -> None:
     def revoke(record: KeyRecord, now: datetime) -> KeyRecord:
         nonlocal is_claimed
         is_claimed = now < record.claimed_until
-        if record.state is KeyState.UNTOUCHED and not record.claim:
-            return record
-        return replace(record, state=KeyState.REVOKED, since=now)
+        return record.with_command(KeyState.REVOKED, now) if record.follows_commands else record
 
     record = update_record(context, key_hash, revoke)
     if is_claimed:

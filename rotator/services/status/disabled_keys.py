@@ -9,6 +9,7 @@ from rotator.core.formatting import format_names
 from rotator.core.keys.model import label_key
 from rotator.core.model.account_problems import ProblemKind
 from rotator.core.reasons import Reason
+from rotator.core.spending.key_rule import KeyState
 from rotator.core.target import OverLimitAction
 from rotator.errors import ConfigurationError, RotatorError
 from rotator.services.common.connection import Caller
@@ -34,11 +35,14 @@ def warn_about_disabled_keys(file: Path, caller: Caller) -> None:
     if failure := report.openrouter_error or report.unmanaged_error:
         caller.warn(f"failed to check for keys that are disabled at their limits: {failure}")
     ledgers = {row.target.name: row.view.ledger for row in report.rows}
+    records = report.unmanaged.records if report.unmanaged is not None else {}
     names = [
         *(
             label_key(problem.key)
             for problem in report.problems
             if problem.key is not None and problem.kind is ProblemKind.KEY_DISABLED
+            # No run enables a key that is revoked, or that may be.
+            if records[problem.key.hash].state is KeyState.DISABLED
         ),
         *(
             name

@@ -113,6 +113,18 @@ class Program:
         (result,) = wait_for_all([self.start(*arguments, python=python)])
         return result
 
+    def run_shifted(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run a command at the time of `stand.times`, instead of the system time."""
+        seconds = self.stand.times.shift.total_seconds()
+        program = f"""
+from datetime import UTC, datetime, timedelta
+from rotator.adapters.clock import SystemClock
+from rotator.cli import main
+SystemClock.now = lambda _: datetime.now(UTC) + timedelta(seconds={seconds})
+main()
+"""
+        return self.run(*arguments, python=program)
+
     def do(self, *commands: str) -> None:
         """Run commands concurrently, and assert that each succeeds."""
         for result in wait_for_all([self.start(*command.split()) for command in commands]):

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from datetime import timedelta
 
 import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.notify import Notifier
+from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.web.summary import collect_notices
 from tests.integration.cli.init.newcomer import Newcomer
-from tests.support.daemon.harness import running, wait_until_resynced
+from tests.support.daemon.harness import count_problems, running, wait_until_resynced, web_views
 from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 from tests.support.stand import Stand, eventually
 
@@ -262,6 +264,53 @@ def test_keys_enable_lasts_until_the_reset(stand: Stand, sent) -> None:
     assert is_disabled(stand, key)
 
 
+def test_a_spared_key_is_reported_at_each_limit_and_in_each_period(stand: Stand, sent) -> None:
+    def list_reported_limits() -> list[str]:
+        run(stand, minutes=15)
+        run(stand, minutes=15)
+        return re.findall(r"has reached its limit of (\S+), so", "\n".join(sent))
+
+    _, key = disable_at_limit(stand)
+    stand.call("keys", "enable", key)
+    assert list_reported_limits() == ["$50/day"]
+    set_rule(stand, "--default", "100/day")
+    run(stand)
+    stand.sandbox.account.spend(key, 40)
+    assert list_reported_limits() == ["$50/day", "$100/day"]
+    set_rule(stand, "--default", "30/day")
+    assert list_reported_limits() == ["$50/day", "$100/day", "$30/day"]
+    assert not is_disabled(stand, key)
+    assert [entry["hash"] for entry in stand.document("status")["stopped_keys"]] == [key]
+
+    stand.times.shift += timedelta(days=1)
+    stand.sandbox.account.spend(key, 30)
+    run(stand)
+    stand.call("keys", "enable", key)
+    assert list_reported_limits() == ["$50/day", "$100/day", "$30/day", "$30/day"]
+
+
+@pytest.mark.parametrize("changed", ["the default", "the key's limit"])
+def test_a_longer_period_does_not_revive_an_exemption(stand: Stand, sent, changed) -> None:
+    _, key = disable_at_limit(stand)
+    stand.call("keys", "enable", key)
+    stand.times.shift += timedelta(days=1)  # No run sees the reset.
+    set_rule(stand, "--default" if changed == "the default" else key, "50/never")
+    run(stand)
+    assert is_disabled(stand, key)
+
+
+def test_a_daemon_notifies_about_a_spared_key_and_counts_it_once(stand: Stand, sent) -> None:
+    _, key = disable_at_limit(stand)
+    stand.call("keys", "enable", key)
+    stand.path.write_text(f"{stand.path.read_text()}\n[http]\n")
+    with running(stand) as daemon:
+        state = daemon.state
+        eventually(lambda: {"rule", "key limits"} <= state.monitor_reports.keys(), "both reports")
+        NotificationLoop(state, Notifier(list), timedelta(hours=1), lambda: state.context).send()
+        assert count_problems(web_views(daemon)[1])["KEY_AT_LIMIT"] == 1
+    assert "\n".join(sent).count("has reached its limit of $50/day") == 1
+
+
 def revoke(stand: Stand, monkeypatch, command: str, value: str, key: str):
     if command == "leaked":
         monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", value.encode)
@@ -287,6 +336,32 @@ def test_a_revocation_cancels_the_enabling_or_fails(
     run(stand, days=1)
     set_rule(stand, "--default", "none")
     assert is_disabled(stand, key)
+
+
+@pytest.mark.usefixtures("instant_sleep")
+@pytest.mark.parametrize(
+    ("revocation", "next_command"), [("leaked", "disable"), ("keys disable", "enable")]
+)
+def test_a_revoked_key_that_is_disabled_again_is_explained_until_the_next_command(
+    stand: Stand, sent, monkeypatch, revocation, next_command
+) -> None:
+    value, key = disable_at_limit(stand)
+    revoke(stand, monkeypatch, revocation, value, key)
+    stand.sandbox.account.set_disabled(key, disabled=False)
+    log = stand.call("run", "--once").stderr
+    assert ("disabled key" in log, "limit is reached" in log) == (True, False), log
+    run(stand, days=1)
+    assert is_disabled(stand, key)
+    advice = f"has leaked, you can undo the revocation with `rotator keys enable {key[:12]}`"
+    views = [stand.call(command) for command in ("status", "keys")]
+    assert [view.exit_code for view in views] == [0, 0]
+    for text in ("\n".join(sent), *(view.stdout for view in views)):
+        assert " ".join(text.split()).count(advice) == 1
+
+    assert stand.call("keys", next_command, key).exit_code == 0
+    run(stand, days=1)
+    assert is_disabled(stand, key) is (next_command == "disable")
+    assert not stand.document("status")["stopped_keys"]
 
 
 def test_an_adoption_cancels_the_enabling(stand: Stand) -> None:

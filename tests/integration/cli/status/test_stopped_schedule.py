@@ -97,10 +97,16 @@ def test_removing_the_schedule_names_the_keys_that_nothing_will_enable(embedded)
     rule = '[unmanaged_keys]\nover_limit = "disable"'
     embedded.path.write_text(f"{embedded.path.read_text()}{settings}\n{rule}\n")
     embedded.call("run", "--once")
-    for key in (embedded.served(), make_key(embedded, "helpdesk", limit=5)):
+    revoked = make_key(embedded, "revoked", limit=5)
+    for key in (embedded.served(), make_key(embedded, "helpdesk", limit=5), revoked):
         embedded.sandbox.account.spend(key, 5)
     embedded.call("run", "--once")
+    embedded.call("keys", "disable", revoked)
+    embedded.sandbox.account.set_disabled(revoked, disabled=False)
+    embedded.call("run", "--once")
+    assert '"revoked" was disabled again' in embedded.call("status").stdout
     assert embedded.call("service", "install", "--yes").exit_code == 0
     removed = embedded.call("service", "remove", "--yes")
     assert removed.exit_code == 0
     assert '"helpdesk", billing-api. Unless' in removed.stderr
+    assert "revoked" not in removed.stderr

@@ -40,6 +40,8 @@ def capped(state: KeyState = KeyState.UNTOUCHED, ago: timedelta = 30 * MINUTE) -
 
 
 OFF_AT_LIMIT = key(spent=60, disabled=True)
+SPARED = replace(capped(KeyState.EXEMPT), limits=())
+DISABLED_AGAIN = replace(capped(KeyState.REVOKED), disabled_again_at=NOW - MINUTE)
 
 STATES: dict[str, tuple[IssuedKey, KeyRecord]] = {
     "no limit": (key(None), NO_RECORD),
@@ -68,9 +70,15 @@ STATES: dict[str, tuple[IssuedKey, KeyRecord]] = {
     ),
     "off by the rule, enabled in the console": (key(spent=60), capped(KeyState.DISABLED)),
     "enabled by `keys enable` at its limit": (key(spent=60), capped(KeyState.EXEMPT)),
+    "enabled by `keys enable`, at a higher limit": (key(100, spent=100), SPARED),
     "revoked": (OFF_AT_LIMIT, capped(KeyState.REVOKED)),
     "revoked, enabled by a late request": (key(), capped(KeyState.REVOKED)),
     "revoked yesterday": (OFF_AT_LIMIT, replace(capped(), since=NOW - DAY)),
+    "revoked, disabled again": (OFF_AT_LIMIT, DISABLED_AGAIN),
+    "revoked yesterday, disabled again, enabled in the console": (
+        key(),
+        replace(DISABLED_AGAIN, state=KeyState.UNTOUCHED, since=NOW - DAY),
+    ),
     "in doubt": (OFF_AT_LIMIT, capped(KeyState.IN_DOUBT)),
     "in doubt, enabled in the console": (key(), capped(KeyState.IN_DOUBT)),
 }

@@ -11,18 +11,22 @@ from rotator.core.spending.key_rule import (
     NO_RECORD,
     KeyRule,
     KeyState,
+    RuleReport,
     explain_disabled,
     may_have_stopped_at_limit,
     plan_step,
     preview_steps,
 )
+from rotator.core.spending.rule_alerts import check_rule, check_rule_changes, check_spared_keys
 from tests.support.samples.builders import DAY, HOUR, NOW, A, marked
 from tests.support.tables import cases
 from tests.unit.core.spending.key_rule_steps import (
     CONDITIONS,
     DEFAULT_LIMIT,
+    DISABLED_AGAIN,
     OFF_AT_LIMIT,
     RULE,
+    SPARED,
     STATES,
     capped,
     key,
@@ -210,3 +214,57 @@ def test_the_explanation_says_whether_a_key_stays_disabled(issued, now, explanat
 
 def test_an_enabled_key_is_never_described_as_disabled_whatever_its_record_says():
     assert {explain_disabled(key(spent=60), capped(state), NOW) for state in KeyState} == {""}
+    assert explain_disabled(key(), DISABLED_AGAIN, NOW) == ""
+
+
+def test_a_reset_ends_an_exemption_for_good_and_is_no_news():
+    record = plan_step(RULE, key(), SPARED, NOW + DAY).result
+    assert not list(check_rule_changes({A: key()}, {A: record}, {}, NOW + DAY))
+    assert plan_step(RULE, key(spent=60, limit_reset=None), record, NOW + DAY).disabled is True
+
+
+def list_spared_alerts(issued, record=SPARED, rule=RULE, now=NOW):
+    """Return the names of the alerts for each subject that was checked."""
+    alert_sets = check_spared_keys(rule, RuleReport({A: issued}, {A: record}), now)
+    return [[alert.name for alert in alert_set.alerts] for alert_set in alert_sets.values()]
+
+
+@cases(
+    ("issued", "changes", "counts"),
+    {
+        "at its limit": (key(spent=60), {}, [1]),
+        "resolved below its limit": (key(spent=49.9), {}, [0]),
+        "not if it is disabled": (OFF_AT_LIMIT, {}, [0]),
+        "not if the ordinary alert is sent": (key(spent=60), {"rule": KeyRule(50, "daily")}, [0]),
+        "not with counters that may be late": (key(spent=60), {"now": NOW + 12 * HOUR}, [0]),
+        "not after the reset": (key(spent=60), {"now": NOW + DAY}, []),
+        "not without an exemption": (key(spent=60), {"record": capped()}, []),
+    },
+)
+def test_a_spared_key_is_reported(issued, changes, counts):
+    assert list(map(len, list_spared_alerts(issued, **changes))) == counts
+
+
+def test_each_limit_of_a_spared_key_has_its_own_alert_even_if_two_periods_begin_together():
+    first = NOW.replace(day=1)
+    limits = [(50, "daily"), (30, "daily"), (50, "monthly"), (50, None)]
+    keys = [key(amount, spent=60, limit_reset=reset) for amount, reset in limits]
+    record = replace(SPARED, since=first)
+    assert len({list_spared_alerts(issued, record, now=first)[0][0] for issued in keys}) == 4
+
+
+def test_each_repeated_disabling_has_one_alert_which_blames_no_limit():
+    later = plan_step(RULE, OFF_AT_LIMIT, DISABLED_AGAIN, NOW + DAY).result
+    repeated = plan_step(RULE, key(), DISABLED_AGAIN, NOW).intention
+    problems = [
+        next(check_rule({A: OFF_AT_LIMIT}, {A: record}, "", NOW + DAY))
+        for record in (DISABLED_AGAIN, later, repeated)
+    ]
+    assert problems[0].alert == problems[1].alert != problems[2].alert
+    assert not any("limit" in problem.text for problem in problems)
+
+
+def test_an_expired_key_needs_no_explanation_of_its_repeated_disabling():
+    expired = replace(OFF_AT_LIMIT, expires_at=NOW)
+    record = plan_step(RULE, expired, DISABLED_AGAIN, NOW).result
+    assert explain_disabled(expired, record, NOW) == ""
