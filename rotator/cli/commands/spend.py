@@ -90,9 +90,8 @@ def spend(
     even if that key is deleted. With `openrouter.warn_unmanaged_keys`, the default report also
     lists the keys that no target manages, except with NAME or --csv.
 
-    A past week or month has a report only if the daemon or `rotator run --once` ran around the end
-    of that period. The figures in such a report are final. Amounts are in US dollars, and days
-    start at midnight UTC.
+    The report of a past week or month is final. If rotator is not running when a period ends, that
+    period's report can be missing. Amounts are in US dollars, and days start at midnight UTC.
 
     `--by day` and `--by model` report the last 30 completed days: of the whole account, or with
     NAME, of all keys of one target or customer. If no target has that name, NAME is the name or
