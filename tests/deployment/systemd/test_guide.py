@@ -136,7 +136,7 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     known = machine.run("rotator", "status", "--json").stdout
     assert key_hash(first) in known, "the quickstart's key is not forgotten"
     host.follow(host.remaining_blocks, until="systemctl reload")
-    host.follow(host.remaining_blocks, until="pip install")
+    host.follow(host.remaining_blocks, until="systemctl restart")
     assert machine.property("ActiveState") == "active"
     host.follow(host.remaining_blocks, until="systemctl disable")
     (preview,) = blocks("uninstall.md", "Preview the removal")
