@@ -282,10 +282,7 @@ class TokenAuth(ConfigTable):
     token: SecretSource
     """For `token`: a reference to a token. The daemon and `run --once` renew it as far as Vault
     allows, so schedule runs more often than its TTL. Prefer a periodic token, because an ordinary
-    token expires at Vault's maximum TTL. A renewal applies the current maximum, so `run --once`
-    waits until at most 32 days or half of the TTL are left. For a person's token, it also waits
-    until an hour or a tenth of the TTL is used. If the token has limited uses,
-    `run --once` spends one use to look it up, and does not renew it.
+    token expires at Vault's maximum TTL. See [Token renewal](#token-renewal).
     """
 
 
