@@ -64,6 +64,7 @@ SECTION_ALIASES: Mapping[str, str] = {
     "take-over-an-existing-key": "add-another-application",
     "the-hardened-service": "restrictions-of-the-service",
     "try-the-quickstart-in-the-sandbox": "without-an-account",
+    "what-happens-if-rotator-crashes": "if-rotator-is-down",
     "what-rotator-reports": "when-notifications-are-sent",
 }
 """Anchors of sections that earlier releases had, with the anchors that replace them."""
