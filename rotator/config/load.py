@@ -433,6 +433,7 @@ class _ConfigBuilder:
     def notes(self) -> Iterator[ConfigProblem]:
         """Yield the notes about a configuration that has passed validation."""
         yield from validation.find_grace_notes(self._policies)
+        yield from validation.find_cron_notes(self._policies)
         yield from validation.find_over_limit_notes(self._targets)
         yield from _find_world_readable(self._iter_noted_secret_sources())
 

@@ -191,6 +191,22 @@ def find_grace_notes(policies: Mapping[str, PolicyTable | None]) -> Iterator[Con
         )
 
 
+def find_cron_notes(policies: Mapping[str, PolicyTable | None]) -> Iterator[ConfigProblem]:
+    """Yield a note for each `cron` that restricts both day fields, because either one may match."""
+    for name, table in policies.items():
+        if table is None or table.cron is None:
+            continue
+        _, _, day, _, weekday = table.cron.split()
+        # As in Debian's cron, both fields must match if either begins with `*`, even as `*/2`.
+        if not day.startswith("*") and not weekday.startswith("*"):
+            yield ConfigProblem(
+                ("policy", name, "cron"),
+                f"restricts both the day of the month ({day}) and the weekday ({weekday}), so keys "
+                "are rotated whenever either one matches. To rotate only on the month's first "
+                "Saturday, for example, use `*` as the day and `SAT#1` as the weekday",
+            )
+
+
 def find_policy_warnings(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem]:
     """Yield warnings about an `every` below one hour, and jitter that can overshoot a window."""
     policy = table.to_policy()

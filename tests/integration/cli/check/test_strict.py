@@ -38,3 +38,26 @@ def test_a_shorter_default_grace_period_is_mentioned_but_is_no_warning(
     result = stand.call("check", "--offline", "--strict")
     assert result.exit_code == 0
     assert ('grace = "4d"' in " ".join(result.stdout.split())) is is_mentioned
+
+
+@pytest.mark.parametrize(
+    ("cron", "is_mentioned"),
+    [
+        ("1 0 1-7 * 6", True),
+        ("1 0 L * mon-fri", True),
+        ("1 0 * * SAT#1", False),
+        ("1 0 1 * *", False),
+        ("1 0 */2 * 6", False),
+        ("1 0 1 * */2", False),
+        ("@monthly", False),
+    ],
+)
+def test_a_cron_whose_day_fields_are_alternatives_is_mentioned_but_is_no_warning(
+    stand: Stand, cron: str, is_mentioned: bool
+) -> None:
+    stand.write(policy=f'cron = "{cron}"')
+    result = stand.call("check", "--offline", "--strict")
+    assert result.exit_code == 0
+    notes = [line for line in result.stdout.splitlines() if line.startswith("note")]
+    assert any("cron" in note and "`SAT#1`" in note for note in notes) is is_mentioned
+    assert stand.config().schedule_notes == (), "a run would repeat it in every email from cron"
