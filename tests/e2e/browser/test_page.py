@@ -10,6 +10,7 @@ from typing import Any, Literal
 import pytest
 from playwright.sync_api import Browser
 
+from rotator.daemon.controller.state import Outage
 from tests.e2e.browser.visits import WIDTHS, serving, visiting
 from tests.support.fakes.clock import FakeClock
 from tests.support.samples.builders import DAY, NOW
@@ -25,6 +26,15 @@ FIND_OVERFLOW = """() => {
   return seen;
 }"""
 """A script that returns the texts that extend beyond the window."""
+
+FIND_GREEN = """() => [...document.querySelectorAll('main *')].filter(each => {
+  const style = getComputedStyle(each);
+  return [style.color, style.backgroundColor, style.fill].some(color => {
+    const [red, green, blue] = (color.match(/\\d+/g) || []).map(Number);
+    return green > Math.max(red, blue);
+  });
+}).map(each => each.outerHTML)"""
+"""A script that returns the elements whose text, background or fill is green."""
 
 
 DAEMON_PROBLEMS: dict[str, Any] = {
@@ -91,6 +101,18 @@ def test_the_spending_and_its_table_fit_the_window(width: str, browser: Browser)
         assert visit.messages == []
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         assert page.evaluate(FIND_OVERFLOW) == []
+
+
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_nothing_is_green_while_the_store_is_unavailable(
+    scheme: Literal["light", "dark"], browser: Browser
+) -> None:
+    for outage in (None, Outage(NOW, "Vault is sealed")):
+        with (
+            serving(FLEETS["thirty-some-wrong"](), outage=outage) as address,
+            visiting(browser, address, scheme=scheme, scripts=True) as visit,
+        ):
+            assert bool(visit.page.evaluate(FIND_GREEN)) is (outage is None)
 
 
 def test_problems_are_visible_without_scrolling(browser: Browser) -> None:

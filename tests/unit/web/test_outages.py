@@ -11,6 +11,7 @@ from rotator.core.planner.outages import OutageKind, TargetOutage
 from rotator.core.reasons import Reason
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.state import Outage
+from rotator.errors import TransientError
 from rotator.web.app import WebRequest
 from tests.support.fakes.clock import FakeClock
 from tests.support.samples.builders import HOUR, NOW
@@ -68,7 +69,7 @@ def bars(page):
 def test_an_outage_is_red_and_comes_first(status, title):
     sample = with_status(fleet(1), **status)
     page = render(sample)
-    assert page.one("h1").text == "The requests of shop are probably rejected"
+    assert page.one("h1").text == "Outage: shop"
     assert page.one("article", "bad").text.startswith(title)
     assert page.one("rect", "bad").attributes["width"] == "50.0%"
     assert texts(page, "a", "chip") == ["1 outage", "1 ok"]
@@ -135,6 +136,36 @@ def test_the_stores_banner_replaces_only_the_targets_that_are_unreachable():
     page = render(sample, outage=SEALED)
     assert page.one("h1").text == "1 of 2 targets needs attention"
     assert name_of(2) in page.one("article").text
+
+
+def test_no_target_is_ok_or_green_while_the_store_is_unavailable():
+    sample = with_status(with_customers(fleet(2), 3), outages=LOST)
+    healthy = render(sample)
+    assert texts(healthy, "a", "chip") == ["1 outage", "2 ok", "3 ok"]
+    assert (len(healthy.all("svg", "shares")), healthy.all("body", "stale")) == (1, [])
+    for query in ("", "state=ok"):
+        page = render(sample, query, outage=SEALED)
+        assert texts(page, "a", "chip") == ["1 outage", "2 unknown", "3 unknown"]
+        assert "ok" not in page.one("body", "stale").text.split()
+        assert page.all("svg", "shares") == []
+
+
+@pytest.mark.parametrize("command", ["vault operator unseal", "vault status"])
+@pytest.mark.parametrize("place", ["banner", "startup", "resync", "card"])
+def test_the_advice_for_a_sealed_vault_is_code_but_the_rest_of_an_error_is_text(command, place):
+    error = f"`rotator uninstall` says that Vault is sealed; run `{command}`"
+    sample = fleet(1)
+    if place == "card":
+        sample.unreachable(healthy_snapshot(1).target, error)
+    states = {
+        "banner": {"outage": Outage(NOW, error)},
+        "startup": {"context": None, "startup_error": TransientError("vault", "read", error)},
+        "resync": {"resync_error": error},
+    }
+    page = render(sample, **states.get(place, {}))
+    assert command in texts(page, "code")
+    assert "`vault" not in page.source
+    assert "`rotator uninstall`" in page.source
 
 
 def test_the_legend_follows_the_tables_and_needs_a_timeline():
