@@ -15,7 +15,7 @@ from rotator.cli.common.key_rule_output import (
     print_steps,
 )
 from rotator.cli.common.session import interruptible_caller, pass_session, terminal_caller
-from rotator.cli.common.state_styles import STATE_STYLES
+from rotator.cli.common.state_styles import STATE_STYLES, format_state
 from rotator.cli.common.target_format import failure_to_json, format_failure, target_to_json
 from rotator.cli.output import echo, is_terminal, print_failure, print_json, warn
 from rotator.config.salvage import salvage_for_notification
@@ -99,7 +99,7 @@ def run(session: CliSession, *, once: bool, force: bool, as_json: bool) -> int:
 
     \b
     Exit codes with --once:
-      0  every target is healthy or on hold
+      0  no target's state needs attention, but there can still be an outage
       1  an operation failed, or --force could not finish a rotation
       3  you need to act; `rotator status` says why
     """
@@ -189,13 +189,17 @@ def _print_result(result: SingleRunResult, *, force: bool) -> None:
     idle_states = {TargetState.SUSPENDED, TargetState.ENDED} if force else _IDLE_STATES
     idle = 0
     for target in result.targets:
-        if not target.actions and target.status.state in idle_states:
+        state = format_state(target.status)
+        if not target.actions and state in idle_states:
             idle += 1
             continue
         for line in _format_target(target):
-            echo(line, color=STATE_STYLES.get(target.status.state))
-    idle_count = f"; nothing to do for {idle}" if idle else ""
-    echo(f"{pluralize(len(result.targets), 'target')}{idle_count}")
+            echo(line, color=STATE_STYLES.get(state))
+    count = pluralize(len(result.targets), "target")
+    if is_terminal() and not force and 0 < idle == len(result.targets) and _is_nothing_due(result):
+        echo(f"Nothing is due ({count}).")
+    else:
+        echo(f"{count}; nothing to do for {idle}" if idle else count)
     if is_terminal() and not any(target.actions or target.failure for target in result.targets):
         steps = (step for target in result.targets for step in _list_next_steps(target.status))
         if earliest := min(steps, default=None):
@@ -209,6 +213,13 @@ def _print_result(result: SingleRunResult, *, force: bool) -> None:
         echo(f"The next run continues with {pluralize(pending, 'unmanaged key')}.")
     for warning in result.warnings:
         warn(warning)
+
+
+def _is_nothing_due(result: SingleRunResult) -> bool:
+    """Return whether a run with only idle targets had no other work. A hold can hide a due step."""
+    has_other_work = result.unconfigured_targets or result.key_rule.steps or result.key_rule.pending
+    is_held = any(target.status.hold for target in result.targets)
+    return not (has_other_work or is_held) and _choose_exit_code(result) == exit_codes.DONE
 
 
 def _list_next_steps(status: TargetStatus) -> Iterator[tuple[datetime, str]]:
@@ -242,10 +253,11 @@ def _describe_failure(target: ReconciledTarget, done: str) -> str:
     During a backoff, the failure is dated, because its cause may be fixed.
     """
     status = target.status
+    state = format_state(status)
     now = status.observed_at
     if not target.awaits_retry or status.failure is None or now is None:
-        return f"{status.state}, {done}: {target.failure_message}"
-    summary = done if status.state is TargetState.FAILING else f"{status.state}, {done}"
+        return f"{state}, {done}: {target.failure_message}"
+    summary = done if state == TargetState.FAILING else f"{state}, {done}"
     text = f"{summary}; failing {format_failure(status, status.failure, now, has_just_run=True)}"
     blocker = status.rotation_blocker
     is_due = status.next_due is not None and status.next_due <= now
@@ -260,7 +272,7 @@ def _format_target(target: ReconciledTarget) -> Iterator[str]:
     fallback = _describe_bookkeeping(target) if target.actions else "nothing done"
     done = summarize_actions(target.actions, is_first_key=target.created_first_key) or fallback
     if target.failure is None:
-        yield f"{target.name}: {target.status.state}, {done}"
+        yield f"{target.name}: {format_state(target.status)}, {done}"
         return
     yield f"{target.name}: {_describe_failure(target, done)}"
     unpublished = {entry.key.hash for entry in target.status.retiring if entry.key.never_served}

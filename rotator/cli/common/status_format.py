@@ -14,11 +14,18 @@ from rotator.cli.app import report_error
 from rotator.cli.common.key_rule_output import (
     step_to_json,
 )
-from rotator.cli.common.target_format import format_failure, list_notes, plan_to_json
+from rotator.cli.common.state_styles import list_shown_labels
+from rotator.cli.common.target_format import (
+    format_failure,
+    list_forecasts,
+    list_notes,
+    plan_to_json,
+)
 from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, echo, is_terminal
 from rotator.config import Config
 from rotator.core.formatting import format_names, format_time_until, pluralize
 from rotator.core.model.account_problems import ProblemKind
+from rotator.core.planner.labels import SEVERITY_BY_LABEL
 from rotator.core.planner.mass_replacement import (
     advise_mass_replacement,
     is_blocked_by_max_dead,
@@ -118,11 +125,13 @@ def report_row_errors(rows: Iterable[StatusRow]) -> None:
 
 
 def visible_rows(rows: list[StatusRow], *, show_all: bool) -> list[StatusRow]:
-    """Return the rows to print. On a terminal, only the first rows in state ``ok`` are included."""
-    if show_all or not is_terminal():
+    """Return the rows to print. A terminal gets outages first, and only the first ``ok`` rows."""
+    if not is_terminal():
         return rows
-    ok_rows = [row for row in rows if row.state is TargetState.OK]
-    return [row for row in rows if row.state is not TargetState.OK] + ok_rows[:_MAX_OK_ROWS]
+    rows = sorted(rows, key=lambda row: not row.view.outages)
+    ok_rows = [row for row in rows if row.state is TargetState.OK and not row.view.outages]
+    hidden = set() if show_all else {row.target.name for row in ok_rows[_MAX_OK_ROWS:]}
+    return [row for row in rows if row.target.name not in hidden]
 
 
 def print_state_counts(rows: list[StatusRow], shown_rows: list[StatusRow]) -> None:
@@ -135,25 +144,28 @@ def print_state_counts(rows: list[StatusRow], shown_rows: list[StatusRow]) -> No
     if not rows:
         echo("no targets")
     for is_customer in (False, True):
-        counts = Counter(row.state for row in rows if row.target.is_customer == is_customer)
+        views = [row.view for row in rows if row.target.is_customer == is_customer]
+        counts = Counter(list_shown_labels(view)[0] for view in views)
         if not counts:
             continue
-        summary = ", ".join(f"{counts[state]} {state}" for state in TargetState if counts[state])
+        summary = ", ".join(f"{counts[name]} {name}" for name in SEVERITY_BY_LABEL if counts[name])
         shown_count = sum(row.target.is_customer == is_customer for row in shown_rows)
         hidden_count = counts.total() - shown_count
         hidden_note = f" ({hidden_count} not shown, see --all)" if hidden_count else ""
         label = "customers in the table" if is_customer else pluralize(counts.total(), "target")
-        # An outage changes no state, so the line could otherwise say that all targets are ok.
-        down_count = 0 if is_customer else sum(bool(row.view.outages) for row in rows)
+        # An outage changes no state, so a script's line could otherwise say that all are ok.
+        down_count = 0 if is_terminal() else sum(bool(view.outages) for view in views)
         verb = "has" if down_count == 1 else "have"
         outage_note = f"; {down_count} {verb} an outage" if down_count else ""
         echo(f"{label}: {summary}{hidden_note}{outage_note}")
 
 
-def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None:
-    """Print the targets' findings and failures. Targets with the same note share one line."""
+def print_notes(
+    rows: list[StatusRow], now: datetime, *, show_all: bool, forecasts_in_advance: bool = False
+) -> None:
+    """Print the targets' findings, failures and waits. Targets with the same note share one line."""
     names_by_sentence: dict[str, tuple[str, ...]] = {}
-    # Outages come first, because a terminal shows only the first notes.
+    # Outages come first and forecasts last, because a terminal shows only the first notes.
     for row in sorted(rows, key=lambda row: not row.view.outages):
         status = with_shared_advice(row.view)
         sentences = list_notes(status)
@@ -166,6 +178,9 @@ def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None
                 f"the next key gets {', '.join(f'the {attachment}' for attachment in row.next_attachments)}"
             )
         for sentence in dict.fromkeys(sentences):
+            names_by_sentence[sentence] = (*names_by_sentence.get(sentence, ()), row.target.name)
+    for row in rows:
+        for sentence in list_forecasts(row.view, in_advance=forecasts_in_advance):
             names_by_sentence[sentence] = (*names_by_sentence.get(sentence, ()), row.target.name)
     notes = [f"{format_names(names)}: {sentence}" for sentence, names in names_by_sentence.items()]
     max_notes = len(notes) if show_all or not is_terminal() else _MAX_NOTES

@@ -12,6 +12,7 @@ def test_the_verdict_on_a_terminal_names_an_outage_although_strict_passes(stand,
     stand.call("run", "--once")
     healthy = stand.call("check", "--strict")
     assert "outage" not in healthy.stdout.splitlines()[0]
+    assert "one target with a working key\n" in healthy.stdout
 
     stand.sandbox.account.spend(stand.served(), 19.5)
     stand.call("run", "--once")
@@ -19,3 +20,6 @@ def test_the_verdict_on_a_terminal_names_an_outage_although_strict_passes(stand,
     assert result.exit_code == healthy.exit_code == 0, result.output
     assert result.stdout.startswith("No check failed, but an application has an outage.")
     assert "billing-api: Outage: the limit is almost spent." in result.stdout
+    assert "one target with a working key, but billing-api has an outage" in result.stdout
+    named = stand.call("check", "billing-api").stdout
+    assert "with $0.50 left to spend, but billing-api has an outage" in named

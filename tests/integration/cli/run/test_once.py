@@ -165,7 +165,7 @@ def test_an_idle_run_says_what_is_due_next_only_on_a_terminal(stand: Stand) -> N
         return " ".join(on_a_terminal(stand, "run", "--once"))
 
     assert "Next:" not in run(), "this run creates the first key"
-    assert "Next: billing-api is due for rotation at 2" in run()
+    assert "Nothing is due (1 target). Next: billing-api is due for rotation at 2" in run()
     piped = stand.call("run", "--once")
     assert piped.stdout == "1 target; nothing to do for 1\n"
     assert "Next:" not in piped.stderr
@@ -173,7 +173,9 @@ def test_an_idle_run_says_what_is_due_next_only_on_a_terminal(stand: Stand) -> N
     stand.call("rotate", "billing-api")
     assert f"Next: the grace period of billing-api's old key {old[:12]} ends" in run()
     stand.call("hold", "billing-api", "--why", "test")
-    assert "Next:" not in run()
+    held = run()
+    assert "Next:" not in held
+    assert "1 target; nothing to do for 1" in held, "a hold can hide a step that is due"
 
 
 def test_an_idle_run_names_no_blocked_step_and_a_failed_run_names_none(
