@@ -1,0 +1,188 @@
+"""The dates that the commands and the log announce for an old key."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from rotator.cli.commands.plan import describe_next_step
+from rotator.cli.common.status_format import print_notes
+from rotator.cli.common.target_format import print_details
+from rotator.core.ledger.model import RetirementPolicy
+from rotator.core.model.actions import Finding, Plan
+from rotator.core.model.snapshot import PeerEntry
+from rotator.core.planner.status import build_target_status
+from rotator.core.planner.waits import list_drain_waits
+from rotator.core.reasons import Reason
+from rotator.core.target import KeySettings
+from rotator.engine.reporting import log_pending_waits
+from rotator.services.status.report import StatusRow
+from tests.support.samples.builders import (
+    DAY,
+    HOUR,
+    NOW,
+    A,
+    B,
+    C,
+    issued,
+    key_lookups,
+    ledger,
+    policy,
+    quarantined,
+    retirement_fields,
+    retiring,
+    served,
+    snapshot,
+    target,
+    with_ledger,
+)
+from tests.support.tables import cases
+
+UNUSED = issued(A, usage=0.0)
+
+
+def rotated(days_ago, *, keys=None, waits=None, settings=None, **recorded):
+    """Observe a target with a `grace` of four days, on Wednesday, 2026-06-10."""
+    since = NOW - days_ago * DAY
+    entry = replace(retiring(B, since=since, quiet_since=since), **recorded)
+    owner = target(policy=policy(**{"grace": 4 * DAY, **(waits or {})}), **settings or {})
+    return snapshot(
+        ledger(retiring=(entry,), announced=A, policy=RetirementPolicy.from_policy(owner.policy)),
+        target=owner,
+        lookups=key_lookups(*keys or (UNUSED, issued(B))),
+    )
+
+
+def build_row(observed, plan=None):
+    plan = plan or Plan(Reason.NOT_DUE, wake_at=NOW + HOUR)
+    return StatusRow(build_target_status(observed, plan), plan)
+
+
+def ending(days):
+    return {"key": KeySettings(ends=NOW + days * DAY)}
+
+
+def shared(observed):
+    peer = PeerEntry(target(name="shop"), observed.ledger.retiring[0], observed.ledger.policy)
+    return replace(observed, peer_entries={B: (peer,)})
+
+
+SUBJECT = "The old key will not be disabled before"
+GRACE = f"{SUBJECT} Sunday, 2026-06-14, 12:00 UTC"
+IF = "if no newer key makes a paid request."
+BOTH = f"{GRACE}, or before Thursday, 2026-06-18, 12:00 UTC {IF}"
+WAITING = f"{SUBJECT} Saturday, 2026-06-13, 12:00 UTC {IF}"
+SHARED = "Another target that had this key can disable it sooner."
+EXPIRES = "But the key expires on Friday, 2026-06-12, 12:00 UTC, even if it is in use."
+ENDS = (
+    "But the key stops when access ends, on Thursday, 2026-06-11, 12:00 UTC, even if it is in use."
+)
+SOON = NOW + 2 * DAY
+NO_WAIT = {"max_age": 80 * DAY}
+USED_ON_DAY_2 = {"last_used_at": NOW - 3 * DAY, "quiet_since": NOW - 3 * DAY, "looked_at": NOW}
+
+FORECASTS = {
+    "both dates in the grace period": (rotated(0), BOTH),
+    "even before the ledger has a reading": (rotated(0, usage=None), BOTH),
+    "one date afterwards": (rotated(5), WAITING),
+    "both dates while a used key drains": (
+        rotated(5, **USED_ON_DAY_2),
+        f"{SUBJECT} Thursday, 2026-06-11, 13:00 UTC, or before Monday, 2026-06-15, 12:00 UTC {IF}",
+    ),
+    "no past date if a check is overdue": (rotated(5, keys=[UNUSED], looked_at=NOW - DAY), WAITING),
+    "none if the new key has spent": (rotated(0, keys=[issued(A), issued(B)]), ""),
+    "none if the old key never spent": (rotated(0, keys=[UNUSED, issued(B, usage=0.0)]), ""),
+    "none if the wait ends with the grace period": (rotated(0, waits={"grace": 8 * DAY}), ""),
+    "none after the wait": (rotated(9), ""),
+    "a key that another target has retired": (shared(rotated(0)), f"{BOTH} {SHARED}"),
+    "a key that another target serves": (
+        replace(rotated(5), served_by_peers={B: frozenset({"shop"})}), f"{WAITING} {SHARED}",
+    ),
+    "an earlier expiry": (rotated(5, expires_at=SOON), f"{WAITING} {EXPIRES}"),
+    "even without a wait": (rotated(0, waits=NO_WAIT, expires_at=SOON), f"{GRACE}. {EXPIRES}"),
+    "not a later expiry": (rotated(0, expires_at=NOW + 9 * DAY), BOTH),
+    "the earliest end": (rotated(0, settings=ending(1), expires_at=SOON), f"{BOTH} {ENDS}"),
+    "not a past end": (rotated(0, waits=NO_WAIT, settings=ending(-1)), ""),
+    "no expiry of a retired key": (
+        rotated(0, expires_at=SOON, **retirement_fields(Reason.RETIRED)), "",
+    ),
+    "no expiry of a key that was disabled in the console": (
+        rotated(0, keys=[UNUSED, issued(B, disabled=True)], expires_at=SOON), "",
+    ),
+    "the key is named among several": (
+        with_ledger(rotated(0), retiring=(*rotated(0).ledger.retiring, quarantined(C))),
+        BOTH.replace("old key", f"old key {B[:12]}"),
+    ),
+    "a rollback serves an older key": (
+        with_ledger(rotated(0, minted_at=NOW - DAY), served=served(A, minted_at=NOW - 9 * DAY)),
+        BOTH.replace("no newer key", "neither the served key nor a newer key"),
+    ),
+}  # fmt: skip
+
+
+@cases("observed, expected", FORECASTS)
+def test_the_status_announces(observed, expected):
+    key = build_row(observed).view.retiring[0]
+    assert (key.proof_wait or key.forecast) == expected
+
+
+def test_a_waiting_key_has_one_date_in_the_status_and_the_log(capsys, caplog):
+    observed = rotated(5, looked_at=NOW)
+    print_details(build_row(observed).view, NOW)
+    output = " ".join(capsys.readouterr().out.split())
+    assert "drain. The old key is idle." in output
+    assert WAITING in output
+    with caplog.at_level("INFO"):
+        log_pending_waits(observed)
+    assert caplog.messages[-1].endswith(
+        f"stays enabled after its grace period. {SUBJECT} 2026-06-13T12:00:00Z if no newer key "
+        "makes a paid request."
+    )
+
+
+@pytest.mark.parametrize(
+    ("observed", "dates"),
+    [
+        (rotated(0), "2026-06-14T12:00:00Z, or before 2026-06-18T12:00:00Z"),
+        (rotated(5, **USED_ON_DAY_2), "2026-06-11T13:00:00Z, or before 2026-06-15T12:00:00Z"),
+    ],
+    ids=["in the grace period", "in the drain"],
+)
+def test_a_restarted_daemon_logs_both_dates(caplog, observed, dates):
+    with caplog.at_level("INFO"):
+        log_pending_waits(observed)
+    assert f". {SUBJECT} {dates} if no newer key" in caplog.messages[-1]
+
+
+def test_an_idle_key_that_does_not_wait_keeps_its_cause():
+    observed = rotated(5, waits=NO_WAIT, looked_at=NOW, last_used_at=NOW - 6 * DAY)
+    (wait,) = list_drain_waits(observed, observed.ledger)
+    assert wait.cause.startswith("It must be idle for")
+
+
+@pytest.mark.parametrize(
+    ("deleted_in", "step"),
+    [(DAY, "disable the old key if its wait is over (drain)"), (HOUR, "delete the old key")],
+)
+def test_the_plan_names_the_step_of_a_waiting_key_unless_another_comes_first(deleted_in, step):
+    observed = rotated(5, looked_at=NOW)
+    disabled_at = NOW + deleted_in - observed.ledger.policy.quarantine
+    other = quarantined(C, since=NOW - 20 * DAY, disabled_at=disabled_at)
+    observed = with_ledger(observed, retiring=(*observed.ledger.retiring, other))
+    assert describe_next_step(build_row(observed)).startswith(step)
+
+
+def test_forecasts_displace_no_finding_on_a_terminal(capsys, monkeypatch):
+    monkeypatch.setattr("rotator.cli.common.status_format.is_terminal", lambda: True)
+    rows = [build_row(rotated(hours / 24)) for hours in range(0, 150, 3)]
+    finding = Finding(Reason.FOREIGN_VALUE, "Fix the secret.")
+    rows.append(build_row(rotated(9), Plan(Reason.NOT_DUE, findings=(finding,))))
+    print_notes(rows, NOW, show_all=False, forecasts_in_advance=True)
+    output = " ".join(capsys.readouterr().out.split())
+    assert output.index("Fix the secret.") < output.index(BOTH) < output.index("more, see --all")
+
+
+def test_the_table_of_the_status_announces_only_a_wait_that_has_begun(capsys):
+    print_notes([build_row(rotated(0)), build_row(rotated(5))], NOW, show_all=False)
+    assert capsys.readouterr().out.split() == f"billing: {WAITING}".split()
