@@ -32,6 +32,7 @@ from rotator.services.uninstall.workflow import (
     remove_installation,
 )
 
+_DUE_KEYS = "old keys, unless they are in use or wait for a newer key to spend"
 _MAX_SERVED_TARGETS_LISTED = 20
 _SYSTEMD_UNIT = Path("/etc/systemd/system/rotator.service")
 _HOST_DIRECTORIES = ("/opt/rotator", "/etc/rotator", "/var/lib/rotator", "/var/lib/private/rotator")
@@ -136,9 +137,9 @@ def _print_plan(config: Config, plan: UninstallPlan | None, *, lists_keys: bool)
         "the state of targets that another configuration may still use", plan.unconfigured_targets
     )
     if lists_keys:
-        _print_old_keys("- old keys, unless an application still uses them", plan.due_keys)
+        _print_old_keys(f"- {_DUE_KEYS}", plan.due_keys)
     else:
-        _print_item("unused old keys of", sorted({entry.target for entry in plan.due_keys}))
+        _print_item(_DUE_KEYS, sorted({entry.target for entry in plan.due_keys}))
     if plan.served_targets:
         # This is the only list that is shortened: it needs no action, and the removal names each key.
         targets = format_names(plan.served_targets, _MAX_SERVED_TARGETS_LISTED)
