@@ -171,6 +171,7 @@ def test_the_advice_for_a_sealed_vault_is_code_but_the_rest_of_an_error_is_text(
 def test_the_legend_follows_the_tables_and_needs_a_timeline():
     source = render(with_customers(fleet(3, bad=1), 1)).source
     assert source.index('class="legend"') > source.rindex('class="timeline"')
+    assert "drain: works until the application has switched" in source
     assert render(with_customers(fleet(1), 1, bad=1), "q=customers").all("div", "legend") == []
 
 

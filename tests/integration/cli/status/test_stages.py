@@ -25,7 +25,7 @@ def test_a_due_usage_check_is_shown_as_part_of_the_drain(
     monkeypatch.setattr(status, "is_terminal", lambda: True)
     output = stand.call("status").stdout
     assert "1 drain" in output
-    assert "Old keys: drain = still works until it is unused." in output
+    assert "Old keys: drain = still works until the application has switched." in output
     assert "look" not in output
 
 
