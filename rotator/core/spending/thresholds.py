@@ -321,7 +321,12 @@ def advise_higher_limit(snapshot: Snapshot) -> str:
         return f"`rotator check {snapshot.target.name}` shows how to raise the limit."
     _, reset = _get_reached_limit(snapshot)
     amount = format_limit_argument("AMOUNT", reset)
-    return f"To raise the limit, run `rotator add --name {snapshot.target.name} --limit {amount}`."
+    name = snapshot.target.name
+    command = f"`rotator add --name {name} --limit {amount}`"
+    # An edit of `key.limit` may not reach a key that has its own limit or a lifetime limit.
+    if reset is None or not has_configured_limit(snapshot):
+        return f"To raise the limit, run {command}."
+    return f"Raise `key.limit` of {name} in the configuration, or run {command}. Then reload any daemon."
 
 
 def _get_reached_limit(snapshot: Snapshot) -> tuple[float | None, LimitReset | None]:

@@ -6,6 +6,7 @@ import pytest
 
 from rotator.adapters.notify import Notifier
 from tests.support.command_line import run_cli
+from tests.support.scenarios import existing_keys
 from tests.support.scenarios.unmanaged import make_key
 from tests.support.stand import Stand
 
@@ -104,6 +105,25 @@ def test_a_stopped_application_s_alert_has_the_effect_the_date_and_the_remedy(
     assert f"{effect} until 1 January" in sent[-1]
     assert "`rotator add --name shop --limit AMOUNT/month`" in sent[-1]
     assert "until 1 January" in stand.call("status").stdout
+
+    assert "Raise `key.limit` of shop in the configuration" in sent[-1]
+    stand.path.write_text(stand.path.read_text().replace("limit = 20", "limit = 30"))
+    stand.call("run", "--once")
+    assert (stand.issued()[key]["limit"], stand.issued()[key]["disabled"]) == (30, False)
+
+
+@pytest.mark.parametrize(
+    ("settings", "amount"),
+    [("", "AMOUNT/month"), ('key = { limit = 20, limit_reset = "never" }', "AMOUNT/never")],
+)
+def test_an_edit_is_not_advised_for_a_key_s_own_limit_or_a_lifetime_limit(stand, settings, amount):
+    stand.path.write_text(f"{stand.path.read_text()}{settings}\n")
+    stand.put(existing_keys.make_key(stand, limit=20))
+    stand.call("run", "--once")
+    stand.sandbox.account.spend(stand.served(), 20)
+    logged = stand.call("run", "--once").stderr
+    assert f"run `rotator add --name billing-api --limit {amount}`" in logged
+    assert "key.limit" not in logged
 
 
 def test_a_placeholder_in_a_secret_is_reported_as_an_outage(stand: Stand) -> None:
