@@ -34,6 +34,8 @@ def test_only_a_terminal_labels_an_outage(stand: Stand, monkeypatch, amount, sta
     piped = stand.call("status")
     assert re.search(rf"(?m)^{state} +shop ", piped.stdout)
     assert " ok; 1 has an outage\n" in piped.stdout
+    assert f"shop: {state}" in stand.call("status", "shop").stdout.splitlines()
+    assert re.search(rf"(?m)^{state} +shop ", stand.call("plan").stdout)
     assert stand.call("run", "--once").stdout == "3 targets; nothing to do for 3\n"
 
     pretend_terminal(monkeypatch)
@@ -41,6 +43,8 @@ def test_only_a_terminal_labels_an_outage(stand: Stand, monkeypatch, amount, sta
     assert shown.exit_code == piped.exit_code == 0
     assert re.search(rf"STATE .*\n{label} +shop .*\nok +billing ", shown.stdout)
     assert "\n3 targets: 1 outage, 2 ok\n" in shown.stdout
+    assert f"shop: {label}" in stand.call("status", "shop").stdout.splitlines()
+    assert re.search(rf"(?m)^{label} +shop ", stand.call("plan").stdout)
     run = stand.call("run", "--once")
     assert run.exit_code == 0
     assert run.stdout.startswith(f"shop: {label}, nothing done\n3 targets; nothing to do for 2\n")
