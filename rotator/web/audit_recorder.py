@@ -59,7 +59,8 @@ class AuditRecorder:
         self.failing: str | None = None
         self.resync: Resync | None = None
         self._has_last_write_failed = False
-        self._do_checks_miss_failure = False
+        self._lasting_failure: str | None = None
+        """Why writes keep failing although checks pass, or None."""
 
     def append(self, event: Event) -> str:
         """Write an event to the wrapped sink, record the result, and return the line's digest."""
@@ -70,13 +71,15 @@ class AuditRecorder:
                 self.failures += 1
                 # A check writes nothing, so it misses a disk quota or a closed pipe. If a check has
                 # passed between two failed writes, only a successful write shows a recovery.
-                if self._has_last_write_failed and self.failing is None:
-                    self._do_checks_miss_failure = True
+                has_check_passed = self._has_last_write_failed and self.failing is None
                 self._has_last_write_failed = True
                 self.failing = redact(str(error))
+                if has_check_passed or self._lasting_failure is not None:
+                    self._lasting_failure = self.failing
             raise
-        self._has_last_write_failed = self._do_checks_miss_failure = False
-        self.failing = None
+        with self._lock:
+            self._has_last_write_failed = False
+            self.failing = self._lasting_failure = None
         if event.phase is Phase.OUTCOME:
             self._record_outcome(event)
         return head
@@ -104,14 +107,22 @@ class AuditRecorder:
         return history.merge_related_entries(entries, {})[::-1]
 
     def check(self) -> None:
-        """Check that the wrapped sink is writable, and update `failing`."""
+        """Check that the wrapped sink is writable, and update `failing`.
+
+        Raises:
+            AuditUnavailableError: the sink's check failed, or its writes keep failing.
+        """
         try:
             self._sink.check()
         except AuditUnavailableError as error:
             self.failing = redact(str(error))
             raise
-        if not self._do_checks_miss_failure:
-            self.failing = None
+        with self._lock:
+            self.failing = cause = self._lasting_failure
+        if cause is not None:
+            failure = AuditUnavailableError(cause)
+            failure.already_logged = True  # by the write that failed
+            raise failure
 
     def head(self) -> AuditHead:
         """Return the head of the wrapped sink's hash chain."""

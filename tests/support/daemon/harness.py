@@ -24,7 +24,8 @@ def running(stand: Stand, clock: Clock | None = None) -> Iterator[Daemon]:
     """Start a daemon, and shut it down gracefully on exit."""
     stop = threading.Event()
     runtime = create_runtime(stand.config(), mode="run", stopping=stop.is_set, clock=clock)
-    daemon = Daemon(runtime, stop, load=stand.config)
+    recorder = AuditRecorder(runtime.audit, runtime.clock)
+    daemon = Daemon(runtime, stop, load=stand.config, audit=recorder)
     daemon.start()
     try:
         yield daemon

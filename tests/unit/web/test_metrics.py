@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -248,8 +249,13 @@ def test_a_check_ends_an_audit_failure_unless_writes_keep_failing(clock: FakeClo
             with pytest.raises(AuditUnavailableError):
                 recorder.append(event)
         sink.broken = None
-        recorder.check()
-        return value(scrape(fleet(1), clock, recorder), "rotator_audit_failing")
+        has_check_failed = True
+        with suppress(AuditUnavailableError):
+            recorder.check()
+            has_check_failed = False
+        is_failing = value(scrape(fleet(1), clock, recorder), "rotator_audit_failing")
+        assert is_failing == has_check_failed
+        return is_failing
 
     assert [fail_writes_and_pass_check() for _ in range(3)] == [0, 1, 1]
     recorder.append(event)

@@ -328,6 +328,21 @@ def test_a_file_that_is_not_an_audit_trail_is_not_modified(
     assert path.read_bytes() == content
 
 
+@pytest.mark.parametrize("name", ["damaged", "audit.jsonl.1"])
+def test_the_chain_continues_in_a_new_file_once_a_damaged_file_is_moved_away(path, clock, name):
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    head = trail.append(attention_event())
+    content = path.read_bytes() + bytes(8192)
+    path.write_bytes(content)
+    with pytest.raises(AuditUnavailableError, match="move the file away"):
+        trail.check()
+    moved = path.rename(path.with_name(name))
+    trail.check()
+    trail.append(attention_event())
+    assert [record["prev"] for record in records(path)] == [head]
+    assert moved.read_bytes() == content
+
+
 def test_a_lock_held_by_another_process_fails_appends_and_is_logged_once(
     path: Path, clock: TickingClock
 ) -> None:
