@@ -42,6 +42,7 @@ from rotator.secret import MASK, Secret
 SIGNATURE_HEADER = "X-Rotator-Signature"
 """The webhook header that contains ``sha256=`` and the hex HMAC of the body."""
 
+_KILL_WAIT_SECONDS = 2.0
 _MAX_OUTPUT_BYTES = 64 * 1024
 """How much of the end of a command's output is kept. Its last lines explain a failure."""
 
@@ -128,6 +129,16 @@ def _open_output_pipe() -> Iterator[tuple[int, int]]:
             # `communicate` closes the shell's input, and later collects its exit status.
             stack.callback(threading.Thread(target=reader.communicate, daemon=True).start)
         yield read_end, write_end
+
+
+def _kill_command(process: subprocess.Popen[bytes]) -> None:
+    """Kill a command and its children, or leave it running if that fails, as it does with sudo."""
+    with suppress(OSError):
+        os.killpg(process.pid, signal.SIGKILL)
+    try:
+        process.wait(_KILL_WAIT_SECONDS)
+    except subprocess.TimeoutExpired:
+        threading.Thread(target=process.wait, daemon=True).start()  # so that it leaves no zombie
 
 
 @contextmanager
@@ -284,10 +295,9 @@ class Hook:
         """
         name = _find_program_name(command)
         try:
-            with (
-                _open_output_pipe() as (read_end, write_end),
-                _open_input_pipe(key) as stdin,
-                subprocess.Popen(
+            with _open_output_pipe() as (read_end, write_end), _open_input_pipe(key) as stdin:
+                # Not a context manager, which would wait for a command that cannot be killed.
+                process = subprocess.Popen(
                     command,
                     stdin=stdin,
                     stdout=write_end,
@@ -295,8 +305,7 @@ class Hook:
                     cwd=self.directory,
                     env=_build_environment(facts, self.path),
                     start_new_session=True,  # so that a timeout can kill its children too
-                ) as process,
-            ):
+                )
                 output, exit_code = self._wait_and_read_output(process, read_end)
                 is_key_unread = key is not None and _has_unread_data(stdin)
         except OSError as error:
@@ -304,6 +313,8 @@ class Hook:
             raise TransientError("hook", name, detail) from None
         if exit_code != 0:
             timed_out = f"timed out after {self.timeout:.0f} s"
+            if process.returncode is None:
+                timed_out += f", and its process {process.pid} could not be killed"
             cause = timed_out if exit_code is None else f"exit code {exit_code}"
             if exit_code is not None and exit_code < 0:
                 cause = f"killed by signal {-exit_code}"
@@ -340,7 +351,7 @@ class Hook:
             return output, process.poll()
         finally:
             if process.poll() is None:
-                os.killpg(process.pid, signal.SIGKILL)
+                _kill_command(process)
 
     def _call_webhook(self, url: str, facts: Mapping[str, str]) -> None:
         """POST the facts as JSON, signed if the hook has a secret. Only a 2xx is a success."""

@@ -16,6 +16,7 @@ from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from shutil import which
+from unittest.mock import Mock
 
 import pytest
 
@@ -197,8 +198,24 @@ def test_only_the_end_of_a_commands_output_is_kept_in_memory() -> None:
 
 
 def test_a_command_that_never_stops_printing_is_killed_at_the_timeout() -> None:
-    with pytest.raises(TransientError, match="timed out after"):
+    with pytest.raises(TransientError, match=r"timed out after \d s: more"):
         hook("sh", "-c", "while :; do echo more >&2; done", timeout=0.5).run({})
+
+
+@pytest.mark.parametrize(
+    "error", [PermissionError(1, "Operation not permitted"), None], ids=["all", "only the command"]
+)
+def test_a_command_that_survives_the_kill_is_reported_at_its_timeout(monkeypatch, error):
+    """As with sudo. `killpg` reports success if it may signal any process of the group."""
+    killpg = Mock(side_effect=error)
+    monkeypatch.setattr(os, "killpg", killpg)
+    monkeypatch.setattr("rotator.adapters.hooks._KILL_WAIT_SECONDS", 0.01)
+    with pytest.raises(TransientError, match=r"timed out after .* could not be killed") as caught:
+        hook("sleep", "60", timeout=0.05).run(FACTS)
+    pid, _ = killpg.call_args.args
+    assert f"process {pid} " in str(caught.value)
+    os.kill(pid, signal.SIGKILL)
+    eventually(lambda: not Path(f"/proc/{pid}").exists(), "no zombie is left")
 
 
 def test_a_background_process_that_a_command_starts_does_not_block_the_hook() -> None:
