@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from rotator.adapters.logs.format import log_context
-from rotator.core.formatting import format_names, short_hash
+from rotator.core.formatting import format_names, pluralize, short_hash
 from rotator.core.model.health import Attempt
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import ProcessIdentity, Snapshot
@@ -245,18 +245,21 @@ class AccountWatcher:
             )
         self._resync_retry_pending = report.listing_error is not None
         state.resync_error = report.listing_error
+        if state.stop.is_set():
+            return  # The resync may have skipped targets, and then has not counted the keys.
         if (failure := report.listing_failure) is not None:
-            if not state.stop.is_set():
-                _log.log(
-                    choose_failure_level(failure),
-                    "resync incomplete, will retry once the account's keys can be listed: %s",
-                    failure,
-                )
+            _log.log(
+                choose_failure_level(failure),
+                "resync incomplete, will retry once the account's keys can be listed: %s",
+                failure,
+            )
             return
         key_counts = {"listed": report.key_count, "foreign": report.foreign_key_count}
         _log.log(
             logging.DEBUG if key_counts == self._last_key_counts else logging.INFO,
-            "resync complete: listed the account's keys (`foreign` counts the unmanaged keys)",
+            "resync complete: listed %s, %d unmanaged",
+            pluralize(report.key_count, "key"),
+            report.foreign_key_count,
             extra=key_counts,
         )
         self._last_key_counts = key_counts

@@ -207,6 +207,32 @@ def test_the_key_of_an_unusable_ledger_is_no_orphan(stand):
     assert [event["orphans"] for event in stand.events() if event["event"] == "resync"] == [0, 0]
 
 
+def test_a_stopped_resync_reports_no_orphans_and_is_not_logged_as_complete(
+    stand, monkeypatch, caplog
+):
+    caplog.set_level(logging.DEBUG, "rotator.daemon.account_watch")
+    stand.make_key()
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        map_targets = daemon._reconciler.map_targets
+
+        def stop_first(*args, **options):
+            daemon.state.stop.set()
+            daemon._reconciler.stop()
+            return map_targets(*args, **options)
+
+        monkeypatch.setattr(daemon._reconciler, "map_targets", stop_first)
+        daemon._jobs[Job.RESYNC].join(30)
+        daemon._jobs[Job.RESYNC].start()
+        eventually(daemon.state.stop.is_set, "the resync is stopped")
+        daemon._jobs[Job.RESYNC].join(30)
+    assert [event["orphans"] for event in stand.events() if event["event"] == "resync"] == [0]
+    assert "orphan" not in " ".join(caplog.messages)
+    (record,) = (record for record in caplog.records if "resync complete" in record.msg)
+    assert record.getMessage() == "resync complete: listed 1 key, 1 unmanaged"
+    assert (record.listed, record.foreign) == (1, 1)
+
+
 def test_keys_does_not_call_the_key_of_an_unreadable_target_left_behind(stand):
     stand.call("run", "--once")
     fail(stand, "*/apps/billing-api")

@@ -22,6 +22,7 @@ from rotator.engine.observation import resolve_plan
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import ResyncReport, resync
 from rotator.events import Resync
+from rotator.web.audit_recorder import AuditRecorder
 from tests.support.engine.harness import INSTALLATION, PATH, EngineHarness, target
 from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth
@@ -51,6 +52,18 @@ def test_a_resync_that_cannot_be_audited_logs_the_error_and_still_succeeds(
     assert harness.faults.hit == [("audit.append", Kind.ERROR)]
     assert (report.listing_error, report.key_count) == (None, 1)
     assert "the audit trail cannot be written" in caplog.text
+
+
+@pytest.mark.parametrize("is_stopped", [True, False])
+def test_a_stopped_resync_does_not_count_the_keys_of_skipped_targets_as_orphans(is_stopped):
+    harness = EngineHarness()
+    harness.run()
+    audit = AuditRecorder(harness.context.audit, harness.clock)
+    context = replace(harness.context, audit=audit, is_stopping=lambda: is_stopped)
+    # A stop drops the daemon's queued tasks, so their targets have no report.
+    report = resync(context, harness.targets, map_targets=(lambda *_: ()) if is_stopped else map)
+    assert (report.orphans, report.listing_error) == ((), None)
+    assert (audit.resync is None) is is_stopped
 
 
 def test_a_failed_listing_does_not_block_writes_or_a_first_key() -> None:
