@@ -226,6 +226,8 @@ class VaultBackend(StoreBackend):
 
     def _extend_token(self, token: VaultTokenInfo) -> None:
         """Renew a token to its original TTL, unless that would shorten it, or waste a use or a login."""
+        from rotator.adapters.vault.client import claim_personal_renewal
+
         if not token.renewable or token.uses is not None:
             return
         # A renewal replaces the remaining TTL, which an operator may have extended.
@@ -236,7 +238,9 @@ class VaultBackend(StoreBackend):
             return
         # With LDAP or Okta, a renewal repeats the person's login, so it must gain enough time.
         is_fresh = token.lifetime - token.ttl < min(timedelta(hours=1), token.lifetime / 10)
-        if token.is_personal and (is_fresh or token.was_renewed_in_vain):
+        if token.has_user_login and (is_fresh or token.was_renewed_in_vain):
+            return
+        if token.is_personal and not claim_personal_renewal(self.vault, token.ttl):
             return
         try:
             self.vault.renew_token(token.lifetime)

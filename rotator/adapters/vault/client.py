@@ -23,7 +23,12 @@ from rotator.adapters.vault.errors import (
     kv1_advice,
 )
 from rotator.adapters.vault.login import AppRoleLogin, LoginMethod, TokenLogin, parse_ttl
-from rotator.adapters.vault.token import CachedToken, VaultTokenManager
+from rotator.adapters.vault.token import (
+    CachedToken,
+    VaultTokenManager,
+    has_user_login,
+    is_personal_token,
+)
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.errors import Problem, RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.network.sanitize import sanitize_message
@@ -101,7 +106,8 @@ class VaultTokenInfo:
         renewable: whether Vault accepts a renewal, which may not extend the token any further.
         expires_at: when it expires unless it is renewed, or None.
         lifetime: the TTL with which it was created, or None.
-        is_personal: whether it comes from a login with a user name, which a renewal may repeat.
+        has_user_login: whether it comes from a login with a user name, which a renewal may repeat.
+        is_personal: whether it comes from such a login, and is not periodic.
         was_renewed_in_vain: whether a renewal has left its original expiry, which is the maximum.
     """
 
@@ -116,6 +122,7 @@ class VaultTokenInfo:
     renewable: bool = field(default=False, kw_only=True)
     expires_at: datetime | None = field(default=None, kw_only=True)
     lifetime: timedelta | None = field(default=None, kw_only=True)
+    has_user_login: bool = field(default=False, kw_only=True)
     is_personal: bool = field(default=False, kw_only=True)
     was_renewed_in_vain: bool = field(default=False, kw_only=True)
 
@@ -469,7 +476,8 @@ class VaultClient:
             renewable=data.get("renewable") is True,
             expires_at=expires_at,
             lifetime=timedelta(seconds=creation_ttl) if creation_ttl is not None else None,
-            is_personal="/login/" in str(data.get("path")),
+            has_user_login=has_user_login(data),
+            is_personal=is_personal_token(data),
             was_renewed_in_vain=_was_renewed_in_vain(data),
         )
 
@@ -596,3 +604,9 @@ def list_assumed_mounts(vault: VaultClient) -> list[str]:
     """Return the mounts that `locate` has assumed, because Vault did not name them."""
     mounts = vault._mounts  # noqa: SLF001 - a method would become part of the released interface
     return sorted(name for name, until in mounts.items() if until < math.inf)
+
+
+def claim_personal_renewal(vault: VaultClient, ttl: timedelta) -> bool:
+    """Apply `VaultTokenManager.claim_personal_renewal` to a renewal with `renew_token`."""
+    manager = vault._token_manager  # noqa: SLF001 - as in `list_assumed_mounts`
+    return manager.claim_personal_renewal(ttl.total_seconds())

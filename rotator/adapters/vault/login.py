@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
 
 from hvac.api import SystemBackend, auth_methods
@@ -33,6 +33,7 @@ class TokenGrant:
         renewable: whether the token can be renewed.
         is_ttl_known: whether `ttl` and `renewable` have been obtained from Vault.
         max_uses: the number of requests that the token allows, or 0 if uses are not counted.
+        is_personal: whether its lookup has shown a person's token.
     """
 
     token: Secret
@@ -40,6 +41,7 @@ class TokenGrant:
     renewable: bool = False
     is_ttl_known: bool = True
     max_uses: int = 0
+    is_personal: bool = field(default=False, kw_only=True)
 
 
 class LoginMethod(Protocol):

@@ -6,10 +6,11 @@ import math
 import random
 import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from itertools import count
+from typing import Any
 
 from hvac.api import auth_methods
 
@@ -31,6 +32,8 @@ RENEW_JITTER_FRACTION = 1 / 15
 """The fraction by which renewal may be earlier, so that replicas do not renew simultaneously."""
 MIN_RENEWED_TTL_FRACTION = 0.9
 """A renewal that grants less than this fraction of the last TTL is close to the maximum TTL."""
+PERSONAL_RENEWAL_WAIT_FRACTION = RENEW_AT_TTL_FRACTION - RENEW_JITTER_FRACTION
+"""The fraction of its remaining TTL for which a person's token is not renewed after an attempt."""
 
 FIRST_LOOKUP_DELAY_SECONDS = 60.0
 """The delay before looking up the TTL of a token that rotator was given and did not log in for."""
@@ -46,6 +49,16 @@ LOCKOUT_BACKOFF_SECONDS = 960.0
 After five failed logins Vault locks the role, even for the correct secret ID. It resets the count
 after 15 minutes without a failure: https://developer.hashicorp.com/vault/docs/concepts/user-lockout
 """
+
+
+def has_user_login(token: Mapping[str, Any]) -> bool:
+    """Return whether a token's lookup shows a login with a user name, as with LDAP or Okta."""
+    return "/login/" in str(token.get("path"))
+
+
+def is_personal_token(token: Mapping[str, Any]) -> bool:
+    """Return whether a lookup shows a person's token. A periodic token is meant for a service."""
+    return has_user_login(token) and not token.get("period")
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +108,8 @@ class VaultTokenManager:
         self._last_login_error: ServiceError | None = None
         self._lockout: tuple[object, float] | None = None  # rejected stamp, end of backoff
         self._reread_not_before = self._relogin_not_before = -math.inf
+        self._attempt_lock = threading.Lock()
+        self._last_attempt = "", -math.inf, 0.0  # a person's token's hash, the time, and its TTL
 
     @property
     def login_rejection(self) -> UnauthorizedError | None:
@@ -156,6 +171,27 @@ class VaultTokenManager:
                 return replacement
             return None
 
+    def claim_personal_renewal(self, ttl: float) -> bool:
+        """Return whether a person's token may be renewed now. If so, count that as an attempt.
+
+        With LDAP or Okta, even a failed attempt repeats the login, and so can lock the account.
+
+        Args:
+            ttl: the token's remaining seconds, from a lookup that has just succeeded. An outage of
+                Vault therefore counts as no attempt.
+        """
+        token_hash = self._cached.grant.token.sha256() if self._cached else ""
+        with self._attempt_lock:
+            now = self._clock.monotonic()
+            attempted_hash, attempted_at, attempted_ttl = self._last_attempt
+            elapsed = now - attempted_at
+            # A renewal can also shorten a token, which must not expire during the wait.
+            wait = min(attempted_ttl, elapsed + ttl) * PERSONAL_RENEWAL_WAIT_FRACTION
+            if token_hash == attempted_hash and elapsed < wait:
+                return False
+            self._last_attempt = token_hash, now, ttl
+            return True
+
     def revoke_own_tokens(self) -> None:
         """Revoke the tokens from rotator's own logins, unless Vault is slow or unavailable.
 
@@ -200,9 +236,17 @@ class VaultTokenManager:
     def _renew(self, grant: TokenGrant) -> TokenGrant | None:
         """Renew a token, or look up its TTL if unknown. Return None if a login is needed."""
         if not grant.is_ttl_known:
-            return self._look_up_ttl(grant.token)
+            try:
+                return self._look_up_ttl(grant.token)
+            except UnauthorizedError:
+                # The policy lacks lookup-self, or the token is invalid. The next request shows which.
+                return TokenGrant(grant.token)
         if not grant.renewable or grant.ttl is None or grant.max_uses:
             return None
+        if grant.is_personal:
+            current = self._look_up_ttl(grant.token)
+            if not self.claim_personal_renewal(current.ttl or 0.0):
+                return current
         try:
             renewed = request_token(
                 self._connection,
@@ -212,20 +256,19 @@ class VaultTokenManager:
             )
         except UnauthorizedError:
             return None
+        renewed = replace(renewed, is_personal=grant.is_personal)
         return None if (renewed.ttl or math.inf) < grant.ttl * MIN_RENEWED_TTL_FRACTION else renewed
 
     def _look_up_ttl(self, token: Secret) -> TokenGrant:
-        """Return the token with the TTL that Vault reports, or without expiry after a 403."""
-        try:
-            data = self._connection.send(
-                "look up own token",
-                lambda adapter: auth_methods.Token(adapter).lookup_self(),
-                token,
-            ).data
-        except UnauthorizedError:
-            # The policy lacks lookup-self, or the token is invalid. The next request shows which.
-            return TokenGrant(token)
-        return TokenGrant(token, parse_ttl(data.get("ttl")), data.get("renewable") is True)
+        """Return the token with the TTL that Vault reports. Raises the errors of the request."""
+        data = self._connection.send(
+            "look up own token",
+            lambda adapter: auth_methods.Token(adapter).lookup_self(),
+            token,
+        ).data
+        ttl = parse_ttl(data.get("ttl"))
+        is_renewable = data.get("renewable") is True
+        return TokenGrant(token, ttl, is_renewable, is_personal=is_personal_token(data))
 
     def _log_in(self) -> CachedToken:
         """Log in, and cache and return the new token. The caller holds the lock.

@@ -7,11 +7,9 @@ from datetime import datetime, timedelta
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.cli.vault.harness import prepared
+from tests.integration.cli.vault.harness import HOUR, POLICY, UserLogin, prepared
 from tests.support.network.proxy import Proxy
 
-HOUR = 3600
-POLICY = 'path "secret/*" { capabilities = ["create", "read", "update", "list"] }'
 LOOKUP = '\npath "auth/token/lookup-self" { capabilities = ["read"] }'
 
 
@@ -53,30 +51,6 @@ def test_a_failed_renewal_is_a_warning(stand):
     result = stand.call("run", "--once")
     assert result.exit_code == 0
     assert "failed to renew the Vault token" in result.stderr
-
-
-class UserLogin:
-    """A user of a real Vault, in an auth mount of its own, whose token the stand uses."""
-
-    def __init__(self, stand, real_vault, days, ttl=None):
-        self.admin, self.mount = prepared(stand, real_vault, POLICY)
-        self.admin.sys.enable_auth_method("userpass", path=self.mount)
-        self.set_max_ttl(days)
-        self.set_user(password="test", token_policies=self.mount, token_ttl=ttl or f"{days}d")
-        login = self.admin.write_data(f"auth/{self.mount}/login/jobs", data={"password": "test"})
-        self.token = stand.environment["STAND_VAULT_TOKEN"] = login["auth"]["client_token"]
-
-    def set_user(self, **settings):
-        self.admin.write_data(f"auth/{self.mount}/users/jobs", data=settings)
-
-    def set_max_ttl(self, days):
-        self.admin.sys.tune_auth_method(self.mount, max_lease_ttl=f"{days}d")
-
-    def set_days_left(self, days):
-        self.admin.auth.token.renew(self.token, increment=f"{days}d")
-
-    def read_days_left(self):
-        return round(self.admin.auth.token.lookup(self.token)["data"]["ttl"] / HOUR / 24)
 
 
 @pytest.mark.parametrize(
@@ -157,6 +131,14 @@ def test_a_persons_token_is_not_renewed_again_if_that_left_its_original_expiry(
     login.set_max_ttl(max_days)
     login.admin.auth.token.renew(login.token, increment=increment)
     assert count_renewals(stand, real_vault, 300, renewed_after) == renewals
+
+
+@pytest.mark.parametrize(("age", "renewals"), [(55, 0), (61, 1)])
+def test_a_periodic_token_from_a_users_login_is_renewed_once_an_hour(
+    stand, real_vault, age, renewals
+):
+    UserLogin(stand, real_vault, days=2, token_period="24h")
+    assert count_renewals(stand, real_vault, age) == renewals
 
 
 def test_any_other_token_is_renewed_at_every_run(stand, real_vault):
