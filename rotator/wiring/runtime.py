@@ -10,12 +10,13 @@ import socket
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import count
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO, TypeVar
 
 from rotator import __version__
 from rotator.adapters.application_files import LocalApplicationFiles
@@ -47,6 +48,8 @@ from rotator.errors import (
     OperatorActionRequiredError,
     RotatorError,
     ServiceError,
+    ShutdownRequestedError,
+    TransientError,
 )
 from rotator.ports import AuditSink, Clock, LedgerStore, UnsettledIntent
 from rotator.secret import Secret
@@ -67,6 +70,12 @@ if TYPE_CHECKING:
     from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
     from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSecretStore
     from rotator.events import Event
+
+T = TypeVar("T")
+
+_NETWORK_WAIT_SECONDS = 10.0
+"""How long a single run waits for a first response, because a new pod's network can be late."""
+_NETWORK_RETRY_SECONDS = 1.0
 
 
 def new_id() -> str:
@@ -212,11 +221,40 @@ class Runtime:
         OpenRouter for the time.
         """
         self.backend.set_clock(self._fetch_openrouter_time)
-        return open_installation(
+        request = partial(
+            open_installation,
             self._build_context(PLACEHOLDER_INSTALLATION),
             self.installation_config(),
             may_write_name=Needs.INSTANCE_NAME in self.needs,
         )
+        return request() if self.vault is None else self._send_first_request(request)
+
+    def _send_first_request(self, request: Callable[[], T]) -> T:
+        """Make the process's first request. A single run repeats it while nothing responds.
+
+        Raises:
+            ShutdownRequestedError: the process was asked to stop during the wait.
+        """
+        if self.mode != Mode.RUN_ONCE:
+            return request()
+        title = "OpenRouter" if self.vault is None else "Vault"
+        deadline = self.clock.monotonic() + _NETWORK_WAIT_SECONDS
+        with ExitStack() as display:
+            for attempt in count():
+                try:
+                    return request()
+                except TransientError as error:
+                    # After Vault's response, its content or a call to OpenRouter may have failed.
+                    has_vault_responded = self.vault is not None and not self.vault.was_unreachable
+                    has_response = error.status is not None or has_vault_responded
+                    if has_response or self.clock.monotonic() >= deadline:
+                        raise
+                if attempt == 0:
+                    display.enter_context(self.show_wait(f"waiting for {title} to respond"))
+                self.clock.sleep(_NETWORK_RETRY_SECONDS)
+                if self.stopping():
+                    break
+        raise ShutdownRequestedError(f"interrupted before {title} responded; nothing was changed")
 
     def _fetch_openrouter_time(self) -> None:
         """Ask OpenRouter for the time, which serves as the embedded store's clock.
@@ -229,7 +267,7 @@ class Runtime:
             return
         if self.issuer.current_time() is None:
             with suppress(ServiceError):  # The command's own requests report the failure.
-                self.issuer.whoami_management()
+                self._send_first_request(self.issuer.whoami_management)
 
     def identity(self) -> ProcessIdentity:
         """Re-read the installation record, and return the current identity of this process.

@@ -71,6 +71,7 @@ class Unattended(ExitStack):
         self.receiver = receiver
         self._mode = mode
         self._step = step
+        self._slept = 0.0
         self._resynced_at = stand.times.shift
         self._switch = self.enter_context(Receiver())
         self.openrouter = self.enter_context(Relay(self.sandbox.openrouter_url))
@@ -96,9 +97,9 @@ class Unattended(ExitStack):
         monkeypatch.setattr(
             SystemClock,
             "monotonic",
-            lambda clock: _real_monotonic(clock) + stand.times.shift.total_seconds(),
+            lambda clock: _real_monotonic(clock) + stand.times.shift.total_seconds() + self._slept,
         )
-        monkeypatch.setattr(SystemClock, "sleep", lambda *_: None)
+        monkeypatch.setattr(SystemClock, "sleep", lambda _, seconds: self._skip_sleep(seconds))
         monkeypatch.setattr("rotator.daemon.secret_watch.MAX_VAULT_REQUESTS_PER_SECOND", 10_000)
         # `advance` fires the timers instead, once a step. Only a longer gap is time asleep.
         monkeypatch.setattr(
@@ -106,6 +107,11 @@ class Unattended(ExitStack):
             2 * step.total_seconds(),
         )
         monkeypatch.setattr("rotator.daemon.loop.TimerScheduler.run_every", lambda *_: None)
+
+    def _skip_sleep(self, seconds):
+        """Let a run's wait for the network pass. A worker must not advance the others' clock."""
+        if threading.current_thread() is threading.main_thread():
+            self._slept += seconds
 
     def _write_secret(self, name, value):
         path = self.stand.folder / name
