@@ -301,8 +301,17 @@ def test_the_service_has_no_capabilities_and_a_dynamic_user(host: SystemdHost) -
     assert field("Seccomp") == "2"
     uid = int(field("Uid").split()[0])
     assert 61184 <= uid <= 65519, "a dynamic user"
-    mode = host.machine.run("stat", "-c", "%a %u", "/var/log/rotator/audit.jsonl").stdout
-    assert mode.split() == ["600", str(uid)]
+
+    def mode_and_owner(path: str) -> list[str]:
+        return host.machine.run("stat", "-c", "%a %u", path).stdout.split()
+
+    audit_file = "/var/log/rotator/audit.jsonl"
+    assert mode_and_owner(f"/proc/{host.main_pid()}/root{audit_file}") == ["600", str(uid)]
+    # A newer systemd gives the service an ID-mapped mount, outside of which the owner is `nobody`.
+    # Only root can enter the directory above, so no other process of `nobody` reaches the file.
+    assert mode_and_owner(audit_file) in (["600", str(uid)], ["600", "65534"])
+    assert host.machine.run("realpath", audit_file).stdout.startswith("/var/log/private/")
+    assert mode_and_owner("/var/log/private") == ["700", "0"]
 
 
 def test_process_metrics_are_served_although_most_of_proc_is_hidden(host: SystemdHost) -> None:
