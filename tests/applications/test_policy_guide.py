@@ -1,0 +1,224 @@
+"""The tables and recipes of docs/policy.md hold, and no key is disabled before an announced date."""
+
+from __future__ import annotations
+
+import re
+from contextlib import ExitStack
+
+import pytest
+
+from rotator.sandbox.openrouter import key_hash
+from tests.applications.drill import SingleRuns
+from tests.applications.timeline import DAY, HOUR, MINUTE, Timeline
+from tests.support.docs.guides import section_of
+from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.slow
+
+GUIDE = (ROOT / "docs/policy.md").read_text(encoding="utf-8")
+
+HABITS = {
+    "Switches to the new key within minutes": lambda day: "new",
+    "Switches on day 2": lambda day: "old" if day <= 2 else "new",
+    "Is idle until day 6, and then uses the new key": lambda day: "new" if day >= 6 else None,
+    "Stays idle": lambda day: None,
+    "Uses the old key until day 2, and then stays idle": lambda day: "old" if day <= 2 else None,
+    "Keeps using the old key": lambda day: "old",
+}
+IDLE = HABITS["Stays idle"]
+STUCK = HABITS["Keeps using the old key"]
+
+
+def read_rows(section):
+    table = re.search(r"(?m)(?:^\|.*\n)+", section_of(GUIDE, section))[0]
+    return [line.strip("| ").split(" | ") for line in table.splitlines()[2:]]
+
+
+def read_settings(text):
+    """Return the first TOML block of a text, without its table header."""
+    return re.search(r"```toml\n(?:\[.*\]\n)?([^`]+)```", text)[1]
+
+
+def read_days(cell):
+    return [int(day) for day in re.findall(r"day (\d+)", cell)]
+
+
+STANDARD = read_settings(GUIDE)
+
+
+def read_recipe(rule):
+    """Return the policy for an age rule, and the line that enforces the rule."""
+    cells = {row[0]: row[1:] for row in read_rows("Meet an age rule")}[f"{rule} days"]
+    every, max_age, expires_in = (cell.strip("`") for cell in cells)
+    grace = re.search(r"grace = .*", read_settings(section_of(GUIDE, "Meet an age rule")))[0]
+    return (
+        f"every = {every}\nmax_age = {max_age}\n{grace}\n",
+        f"key = {{ expires_in = {expires_in} }}",
+    )
+
+
+@pytest.fixture
+def timeline(tmp_path, receiver, real_vault):
+    with ExitStack() as stack:
+        timeline = Timeline(stack, tmp_path, receiver, real_vault)
+        yield timeline
+        assert timeline.list_broken_announcements() == []
+
+
+def test_the_old_key_stops_on_the_day_that_the_guide_gives_for_each_habit(timeline):
+    rows = read_rows("When the old key stops working")
+    rows = {f"app{number}": row for number, row in enumerate(rows)}
+    timeline.begin(dict.fromkeys(rows, STANDARD), {name: HABITS[rows[name][0]] for name in rows})
+    timeline.rotate()
+    idle = next(name for name in rows if timeline.habits[name] is IDLE)
+    for view in ("rotate", "status", "plan"):
+        assert timeline.list_announced_days(idle, view) == [4, 8], view
+    timeline.live(range(1, 14))
+
+    days = timeline.days
+    for name, (habit, disabled, deleted) in rows.items():
+        if disabled.startswith("Never"):
+            assert name not in days["disabled"]
+            warned_after, blocked = read_days(disabled)
+            assert (days["notified"][name], days["blocked"][name]) == (warned_after + 1, blocked)
+        else:
+            assert [days["disabled"][name]] == read_days(disabled), habit
+            assert [days["deleted"][name]] == read_days(deleted), habit
+    assert timeline.list_announced_days(idle, "log") == [8]
+    assert days["rejected"] == {}
+
+
+def test_the_drain_deadline_shortens_the_wait_as_the_guide_says(timeline):
+    rows = read_rows("Change the wait for an idle application")
+    policies, habits = {}, {}
+    for number, (deadline, _, _) in enumerate(rows):
+        for name, habit in ((f"idle{number}", IDLE), (f"stuck{number}", STUCK)):
+            policies[name] = f"{STANDARD}drain.deadline = {deadline.split('`')[1]}"
+            habits[name] = habit
+    timeline.begin(policies, habits)
+    timeline.rotate()
+    timeline.live(range(1, 12), runs=(-5 * MINUTE, 2 * HOUR))
+    for number, (_, disabled, blocked) in enumerate(rows):
+        assert [timeline.days["disabled"][f"idle{number}"]] == read_days(disabled)
+        assert timeline.list_announced_days(f"idle{number}", "rotate")[-1:] == read_days(disabled)
+        assert [timeline.days["blocked"][f"stuck{number}"]] == read_days(blocked)
+
+
+def test_a_weekly_window_and_a_hold_only_delay_the_announced_dates(timeline):
+    weekday = f"{timeline.time.now():%a}".lower()
+    policies = {"window": f'{STANDARD}windows = ["{weekday} 09:00-20:00"]', "held": STANDARD}
+    timeline.begin(policies, dict.fromkeys(policies, IDLE))
+    timeline.rotate()
+    timeline.run("hold", "held", "--why", "freeze")
+    timeline.live(range(1, 10), runs=[10 * MINUTE])
+    timeline.run("release", "held")
+    timeline.live(range(10, 15), runs=[10 * MINUTE])
+    assert timeline.days["disabled"] == {"held": 10, "window": 14}
+    assert timeline.list_announced_days("window", "status") == [4, 8]
+
+
+def test_a_key_that_is_old_when_it_is_added_gets_a_shorter_wait_announced(timeline):
+    timeline.begin({"shop": STANDARD}, {"shop": IDLE}, age=77 * DAY)
+    timeline.rotate()
+    timeline.live(range(1, 8))
+    assert timeline.list_announced_days("shop", "rotate") == [4, 6]
+    assert timeline.days["disabled"] == {"shop": 6}
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+def test_a_busy_key_is_disabled_at_a_fixed_time_unless_it_was_adopted(timeline, is_adopted):
+    line = read_settings(section_of(GUIDE, "Disable the old key at a fixed time"))
+    timeline.begin({"shop": STANDARD + line}, {"shop": STUCK})
+    if not is_adopted:
+        timeline.replace_adopted_keys()
+    timeline.rotate()
+    for seconds, is_disabled in ((-30, False), (30, False), (70, not is_adopted)):
+        timeline.wait((timeline.origin + 4 * DAY - timeline.time.now()).total_seconds() + seconds)
+        timeline.use_keys(4)
+        timeline.run_at(4 * DAY, 4)
+        assert ("shop" in timeline.days["disabled"]) is is_disabled
+
+
+def test_a_use_after_a_restart_is_reported_and_keeps_the_old_key(tmp_path, receiver):
+    with ExitStack() as stack:
+        drill = SingleRuns(stack, tmp_path, receiver)
+        drill.interval = DAY.total_seconds()
+        drill.start("shop")
+        old = drill.loaded_key("shop")
+        drill.run("rotate", "shop")
+        drill.wait(2 * HOUR.total_seconds())
+        drill.account.complete(f"Bearer {old}", {})
+        drill.wait(DAY.total_seconds())
+        assert "may not have switched" in drill.notifications[0]
+        drill.wait(12 * DAY.total_seconds())
+        assert drill.machine.works(old)
+
+
+def test_the_recipes_follow_the_guides_formula():
+    for cell, *_ in read_rows("Meet an age rule"):
+        rule = int(cell.removesuffix(" days"))
+        assert read_recipe(rule) == (
+            f'every = "{rule - 22}d"\nmax_age = "{rule - 20}d"\ngrace = "8d"\n',
+            f'key = {{ expires_in = "{rule - 1}d" }}',
+        )
+    assert read_recipe(90) == (
+        read_settings(section_of(GUIDE, "Meet an age rule")),
+        read_settings(section_of(GUIDE, "Enforce the rule")).strip(),
+    )
+
+
+@pytest.mark.parametrize("rule", [30, 90])
+def test_the_recipe_meets_the_rule_or_reports_the_key_in_time(timeline, rule):
+    recipe, _ = read_recipe(rule)
+    max_age = rule - 20
+
+    def switch_late(day):
+        return "old" if day <= timeline.days["replaced"].get("slow", day) + 3 else "new"
+
+    # This window is closed when the key is due, and also just after the grace period.
+    weekday = f"{timeline.time.now() + (max_age + 7) * DAY:%a}".lower()
+    weekly = f'{recipe}windows = ["{weekday} 09:00-20:00"]'
+    habits = {"busy": lambda day: "new", "idle": IDLE, "slow": switch_late, "window": IDLE}
+    habits |= {"stuck": STUCK, "held": lambda day: "new"}
+    timeline.begin(dict.fromkeys(habits, recipe) | {"window": weekly}, habits)
+    timeline.run("hold", "held", "--why", "freeze")
+    timeline.live(range(rule - 23, rule - 2), runs=[2 * HOUR])
+
+    days = timeline.days
+    assert set(days["disabled"]) == {"busy", "idle", "slow", "window"}
+    assert days["rejected"] == {}
+    assert timeline.list_announced_days("idle", "log") == [days["replaced"]["idle"] + 8]
+    assert days["replaced"]["window"] <= max_age + 1
+    assert days["notified"]["held"] <= max_age + 1
+    assert days["blocked"]["stuck"] <= rule - 5
+    timeline.run("retire", "stuck", key_hash(timeline.old["stuck"]))
+    assert not timeline.machine.works(timeline.old["stuck"])
+
+
+@pytest.mark.parametrize("rule", [30, 90])
+def test_the_recipe_covers_a_key_that_is_old_when_it_is_added(timeline, rule):
+    recipe, _ = read_recipe(rule)
+    age = rule - 21
+    timeline.begin({"shop": recipe}, {"shop": IDLE}, age=age * DAY)
+    timeline.live(range(age + 1, rule), runs=[2 * HOUR])
+    assert timeline.days["disabled"]["shop"] < rule
+
+
+@pytest.mark.parametrize("rule", [30, 90])
+def test_an_expiry_enforces_the_rule_after_a_warning(timeline, rule):
+    recipe, expiry = read_recipe(rule)
+    habits = {"stuck": STUCK, "held": STUCK, "busy": lambda day: "new"}
+    timeline.begin(dict.fromkeys(habits, recipe), habits, key=expiry)
+    assert [key["expires_at"] for key in timeline.account.all_keys()] == [None] * 4
+    timeline.replace_adopted_keys()
+    timeline.run("hold", "held", "--why", "freeze")
+    timeline.live(range(rule - 23, rule + 1), runs=[2 * HOUR])
+
+    days = timeline.days
+    assert days["rejected"] == {
+        "stuck": rule,
+        "held": rule,
+    }  # their first requests after the expiry
+    assert days["notified"]["stuck"] == days["replaced"]["stuck"] + 9
+    assert days["notified"]["held"] == rule - 20
+    assert any("The old key expires on" in text for text in timeline.notifications)
