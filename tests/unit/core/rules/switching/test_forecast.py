@@ -114,6 +114,8 @@ FORECASTS = {
         with_ledger(rotated(0), retiring=(*rotated(0).ledger.retiring, quarantined(C))),
         BOTH.replace("old key", f"old key {B[:12]}"),
     ),
+    "a key of unknown age": (rotated(0, minted_at=None), BOTH),
+    "no served key": (with_ledger(rotated(0), served=None), BOTH),
     "a rollback serves an older key": (
         with_ledger(rotated(0, minted_at=NOW - DAY), served=served(A, minted_at=NOW - 9 * DAY)),
         BOTH.replace("no newer key", "neither the served key nor a newer key"),
@@ -155,10 +157,17 @@ def test_a_restarted_daemon_logs_both_dates(caplog, observed, dates):
     assert f". {SUBJECT} {dates} if no newer key" in caplog.messages[-1]
 
 
-def test_an_idle_key_that_does_not_wait_keeps_its_cause():
-    observed = rotated(5, waits=NO_WAIT, looked_at=NOW, last_used_at=NOW - 6 * DAY)
+@pytest.mark.parametrize(
+    "observed",
+    [
+        rotated(5, waits=NO_WAIT, looked_at=NOW, last_used_at=NOW - 6 * DAY),
+        rotated(5, **USED_ON_DAY_2),
+    ],
+    ids=["without a wait for a newer key", "before it counts as idle"],
+)
+def test_the_log_keeps_the_cause_of_a_drain(observed):
     (wait,) = list_drain_waits(observed, observed.ledger)
-    assert wait.cause.startswith("It must be idle for")
+    assert "must be idle for" in wait.cause
 
 
 @pytest.mark.parametrize(
