@@ -169,7 +169,8 @@ def check_overdue(snapshot: Snapshot) -> tuple[Finding, ...]:
         return ()
     policy = snapshot.target.policy
     windows_hint = (
-        f"To rotate it, rotator must run within the policy's `windows` ({policy.timezone})."
+        f"To rotate it, rotator must run within the policy's `windows` ({policy.timezone}). "
+        "Old keys stay enabled until then, too."
     )
     return (Finding(Reason.OVERDUE, windows_hint if policy.windows else "", served.hash),)
 

@@ -241,8 +241,10 @@ def test_an_overdue_finding_mentions_the_policys_windows() -> None:
     night = policy(windows=(RotationWindow(frozenset(range(7)), 120, 240),))
     (finding,) = check_overdue(snapshot(old, target=target(policy=night)))
     assert "within the policy's `windows` (UTC)" in finding.sentence
+    assert "Old keys stay enabled" in finding.sentence
     (finding,) = check_overdue(snapshot(old))
     assert "windows" not in finding.sentence
+    assert "Old keys" not in finding.sentence
 
 
 def test_an_untested_key_in_an_unknown_workspace_is_not_reported_as_deleted():
