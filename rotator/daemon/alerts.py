@@ -186,7 +186,7 @@ def collect_target_alerts(
                 yield subject, AlertSet(report.finished_at, blocked)
             continue
         alerts = list(_list_status_alerts(status, report.finished_at, management_key_error))
-        unchecked = _list_unchecked(snapshot)
+        unchecked = (*_list_unchecked(snapshot), *_list_postponed(status))
         # A replica that has yet to notice the loss still raises the warning about that key.
         unchecked += tuple(
             name_finding_alert(Reason.NOT_SWITCHED, key) for key in status.old_key_outages
@@ -255,6 +255,14 @@ def _list_unchecked(snapshot: Snapshot | None) -> tuple[str, ...]:
         return ()
     names = (name_finding_alert(reason, served.hash) for reason in _SERVED_KEY_REASONS)
     return (*names, name_finding_alert(Reason.TOO_MANY_DEAD, None))
+
+
+def _list_postponed(status: TargetStatus) -> Iterator[str]:
+    """Yield the names of the alerts about old keys' use, if a failure postpones the drain checks."""
+    for old in status.retiring:
+        if status.failure is not None and old.key.is_awaiting_disable:
+            yield name_finding_alert(Reason.BLOCKED, old.key.hash)
+            yield name_finding_alert(Reason.NOT_SWITCHED, old.key.hash)
 
 
 def _report_fault(

@@ -85,16 +85,21 @@ def _build_finding(snapshot: Snapshot, key: RetiringKey) -> Finding:
     """Return the finding for a configured target's key.
 
     A key that waits only for the next run or window needs no attention, because a weekly schedule
-    cannot disable it any sooner.
+    cannot disable it any sooner. Neither does one that waits for a retry, because the failure is
+    reported.
     """
     blocker = _find_blocker(snapshot, key)
     now = snapshot.earliest_now
     if blocker is None and find_next_opening(snapshot.target.policy, now) > now:
         return Finding(Reason.BLOCKED, CLOSED_WINDOW_CAUSE, key.hash, is_expected=True)
+    reason = Reason.BLOCKED
     cause = blocker.sentence if blocker else "rotator disables it once a run shows it to be unused."
+    if blocker is None and snapshot.ledger.failure is not None:
+        reason = Reason.BACKING_OFF  # Nothing says that the key is in use.
+        cause = f"Old key {short_hash(key.hash)} is past its drain deadline, and still enabled."
     retire = f"rotator retire {snapshot.target.name} {short_hash(key.hash)}"
     detail = f"{cause} If no application needs the key, run `{retire}` to disable it now."
-    return Finding(Reason.BLOCKED, detail, key.hash, is_expected=blocker is None)
+    return Finding(reason, detail, key.hash, is_expected=blocker is None)
 
 
 def _build_unconfigured_finding(
