@@ -12,8 +12,10 @@ from rotator.core.formatting import format_utc_day, short_hash
 from rotator.core.ledger.model import RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.known_files import is_known_invalid
-from rotator.core.rules.old_keys import apply_observed_reading
+from rotator.core.rules.old_keys import apply_observed_reading, get_retirement_policy
+from rotator.core.rules.switching.evidence import is_awaiting_switch
 from rotator.core.rules.switching.proof_wait import find_proof_deadline
+from rotator.core.target import DeadlineAction
 
 _TimeFormat = Callable[[datetime], str]
 
@@ -51,6 +53,9 @@ def continue_forecast(
     deadline = _forecast_proof_deadline(snapshot, entry)
     if deadline is not None and deadline > earliest:
         return f", or before {_describe_proof_wait(snapshot, entry, deadline, format_time)}"
+    if _will_wait_indefinitely(snapshot, entry):
+        caveats = _describe_caveats(snapshot, entry, None, format_time)
+        return f", and only after a newer key has made a paid request.{caveats}"
     earlier_end = _describe_earlier_end(snapshot, entry, earliest, format_time)
     return earlier_end and f".{earlier_end}"
 
@@ -60,6 +65,15 @@ def _forecast_proof_deadline(snapshot: Snapshot, entry: RetiringKey) -> datetime
     return find_proof_deadline(snapshot, apply_observed_reading(snapshot, entry))
 
 
+def _will_wait_indefinitely(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether a key in its grace period will wait without a deadline. A drain says so itself."""
+    policy = get_retirement_policy(snapshot)
+    if policy.then is DeadlineAction.DISABLE or snapshot.earliest_now >= entry.since + policy.grace:
+        return False
+    is_waiting = is_awaiting_switch(snapshot, apply_observed_reading(snapshot, entry), policy)
+    return is_waiting and not is_known_invalid(snapshot, entry)
+
+
 def _describe_proof_wait(
     snapshot: Snapshot, entry: RetiringKey, deadline: datetime, format_time: _TimeFormat
 ) -> str:
@@ -67,21 +81,31 @@ def _describe_proof_wait(
     served = snapshot.served
     is_rollback = served and entry.minted_at and served.minted_at < entry.minted_at
     successors = "neither the served key nor a newer key" if is_rollback else "no newer key"
-    text = f"{format_time(deadline)} if {successors} makes a paid request."
-    if snapshot.peer_entries.get(entry.hash) or snapshot.served_by_peers.get(entry.hash):
-        text += " Another target that had this key can disable it sooner."
-    return text + _describe_earlier_end(snapshot, entry, deadline, format_time)
+    caveats = _describe_caveats(snapshot, entry, deadline, format_time)
+    return f"{format_time(deadline)} if {successors} makes a paid request.{caveats}"
+
+
+def _describe_caveats(
+    snapshot: Snapshot, entry: RetiringKey, deadline: datetime | None, format_time: _TimeFormat
+) -> str:
+    """Return what can stop a key that waits for a newer key. Each sentence begins with a space."""
+    # A command for one target may not have read the other ledgers, so its own record counts too.
+    peers = snapshot.peer_entries.get(entry.hash) or snapshot.served_by_peers.get(entry.hash)
+    is_shared = peers or entry.elsewhere
+    sharing = " Another target that had this key can disable it sooner." if is_shared else ""
+    return sharing + _describe_earlier_end(snapshot, entry, deadline, format_time)
 
 
 def _describe_earlier_end(
-    snapshot: Snapshot, entry: RetiringKey, announced: datetime, format_time: _TimeFormat
+    snapshot: Snapshot, entry: RetiringKey, announced: datetime | None, format_time: _TimeFormat
 ) -> str:
     """Return a space and a sentence if the key expires, or access ends, before `announced`."""
     ends = (
         (snapshot.target.key.ends, "But the key stops when access ends, on {}"),
         (entry.expires_at, "But the key expires on {}"),
     )
-    earlier = [(at, text) for at, text in ends if at and snapshot.earliest_now < at < announced]
+    coming = [(at, text) for at, text in ends if at and at > snapshot.earliest_now]
+    earlier = [(at, text) for at, text in coming if announced is None or at < announced]
     if not earlier or not entry.is_awaiting_disable or is_known_invalid(snapshot, entry):
         return ""
     at, text = min(earlier, key=lambda end: end[0])

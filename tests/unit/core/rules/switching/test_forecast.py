@@ -15,7 +15,7 @@ from rotator.core.model.snapshot import PeerEntry
 from rotator.core.planner.status import build_target_status
 from rotator.core.planner.waits import list_drain_waits
 from rotator.core.reasons import Reason
-from rotator.core.target import KeySettings
+from rotator.core.target import DeadlineAction, KeySettings, SecretRef
 from rotator.engine.reporting import log_pending_waits
 from rotator.services.status.report import StatusRow
 from tests.support.samples.builders import (
@@ -54,6 +54,13 @@ def rotated(days_ago, *, keys=None, waits=None, settings=None, **recorded):
     )
 
 
+def used_late(days_ago, **changes):
+    """Observe an adopted key that was used although the application's file had a newer key."""
+    late = {"last_used_at": NOW + (2 * HOUR - days_ago * DAY), "minted_by_us": False}
+    observed = rotated(days_ago, settings={"files": ("/app/.env",)}, **late | changes)
+    return replace(observed, now=NOW + 3 * HOUR, vault_now=NOW + 3 * HOUR)
+
+
 def build_row(observed, plan=None):
     plan = plan or Plan(Reason.NOT_DUE, wake_at=NOW + HOUR)
     return StatusRow(build_target_status(observed, plan), plan)
@@ -78,6 +85,7 @@ EXPIRES = "But the key expires on Friday, 2026-06-12, 12:00 UTC, even if it is i
 ENDS = (
     "But the key stops when access ends, on Thursday, 2026-06-11, 12:00 UTC, even if it is in use."
 )
+INDEFINITE = "and only after a newer key has made a paid request."
 SOON = NOW + 2 * DAY
 NO_WAIT = {"max_age": 80 * DAY}
 USED_ON_DAY_2 = {"last_used_at": NOW - 3 * DAY, "quiet_since": NOW - 3 * DAY, "looked_at": NOW}
@@ -99,6 +107,14 @@ FORECASTS = {
     "a key that another target serves": (
         replace(rotated(5), served_by_peers={B: frozenset({"shop"})}), f"{WAITING} {SHARED}",
     ),
+    "a key that the ledger alone records as shared": (
+        rotated(5, elsewhere=(SecretRef("secret/shop", "KEY"),)), f"{WAITING} {SHARED}",
+    ),
+    "an indefinite wait after a late use": (used_late(0), f"{GRACE}, {INDEFINITE}"),
+    "and its expiry": (used_late(0, expires_at=SOON), f"{GRACE}, {INDEFINITE} {EXPIRES}"),
+    "not if the deadline ends it": (used_late(0, waits={"then": DeadlineAction.DISABLE}), ""),
+    "not if the key no longer works": (used_late(0, keys=[UNUSED, issued(B, disabled=True)]), ""),
+    "not in the drain, which says so itself": (used_late(5, **USED_ON_DAY_2), ""),
     "an earlier expiry": (rotated(5, expires_at=SOON), f"{WAITING} {EXPIRES}"),
     "even without a wait": (rotated(0, waits=NO_WAIT, expires_at=SOON), f"{GRACE}. {EXPIRES}"),
     "not a later expiry": (rotated(0, expires_at=NOW + 9 * DAY), BOTH),
