@@ -268,3 +268,17 @@ def test_an_expired_key_needs_no_explanation_of_its_repeated_disabling():
     expired = replace(OFF_AT_LIMIT, expires_at=NOW)
     record = plan_step(RULE, expired, DISABLED_AGAIN, NOW).result
     assert explain_disabled(expired, record, NOW) == ""
+
+
+@cases(
+    ("issued", "record", "now"),
+    {
+        "it may be revoked": (OFF_AT_LIMIT, capped(KeyState.IN_DOUBT), NOW + DAY),
+        "its limit was raised": (replace(OFF_AT_LIMIT, limit=100.0), OFF_BY_RULE, NOW),
+    },
+)
+def test_the_alert_about_a_disabled_key_advises_neither_a_run_nor_a_higher_limit_if(
+    issued, record, now
+):
+    (problem,) = check_rule({A: issued}, {A: record}, "", now)
+    assert (problem.summary, problem.advice) == (explain_disabled(issued, record, now), "")
