@@ -37,6 +37,7 @@ from rotator.core.planner.mass_replacement import (
 from rotator.core.planner.outages import OutageKind, leaves_no_usable_key
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason
+from rotator.core.rules.drain import RetirementStage
 from rotator.core.rules.switching.findings import build_unused_key_alerts
 from rotator.core.scheduling.timestamps import MIN_TIMESTAMP
 from rotator.core.spending.byok import build_byok_alerts
@@ -258,11 +259,13 @@ def _list_unchecked(snapshot: Snapshot | None) -> tuple[str, ...]:
 
 
 def _list_postponed(status: TargetStatus) -> Iterator[str]:
-    """Yield the names of the alerts about old keys' use, if a failure postpones the drain checks."""
+    """Yield the names of the alerts that only an old key's postponed step could resolve."""
     for old in status.retiring:
         if status.failure is not None and old.key.is_awaiting_disable:
             yield name_finding_alert(Reason.BLOCKED, old.key.hash)
             yield name_finding_alert(Reason.NOT_SWITCHED, old.key.hash)
+        elif old.key.disable_claimed and old.progress.stage is RetirementStage.LOOK:
+            yield "failing"  # The end of a window has cleared the failure of this key's disable.
 
 
 def _report_fault(

@@ -11,7 +11,7 @@ from rotator.core.formatting import short_hash
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import AccessState, DrainPolicy, KeySettings
+from rotator.core.target import AccessState, DrainPolicy, KeySettings, RotationWindow
 from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
@@ -278,6 +278,22 @@ def test_the_alert_repeats_at_most_once_for_each_disable_or_delete():
     before = harness.alerts.copy()
     harness.run_schedule(8 * HOUR)
     assert harness.alerts == before
+
+
+def test_a_disable_that_fails_in_every_window_is_reported_once():
+    nightly = RotationWindow(frozenset(range(7)), 2 * 60, 7 * 60)
+    policy = replace(POLICY, every=90 * DAY, windows=(nightly,))
+    harness = LastingHarness(targets=(target(policy=policy),))
+    (stuck,) = harness.add_old_keys(1)
+    harness.fail(DISABLE, stuck)
+    harness.run_schedule(2 * DAY, every=2 * HOUR)
+    assert harness.alerts == {"failing": 1}
+    harness.failing.clear()
+    harness.run_schedule(DAY, every=2 * HOUR)
+    harness.add_old_keys(1)
+    harness.fail(DISABLE)
+    harness.run_schedule(DAY, every=2 * HOUR)
+    assert harness.alerts == {"failing": 2}
 
 
 def test_waiting_for_its_turn_does_not_repeat_the_alerts_about_a_key_in_use():
