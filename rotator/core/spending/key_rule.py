@@ -318,7 +318,8 @@ def explain_disabled(key: IssuedKey, record: KeyRecord, now: datetime) -> str:
     """Return why the rule has disabled a key and until when, as a sentence's predicate, or ""."""
     if key.disabled and record.is_disabled_again:
         return (
-            "was disabled again, because it had been enabled after its revocation. Unless the key "
+            "was disabled again, because it had been enabled after its revocation. To confirm the "
+            f"revocation, run `rotator keys disable {short_hash(key.hash)}`. Unless the key "
             f"has leaked, you can undo the revocation with `rotator keys enable {short_hash(key.hash)}`"
         )
     if key.disabled and record.state is KeyState.IN_DOUBT:

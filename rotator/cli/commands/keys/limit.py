@@ -173,7 +173,7 @@ def _change_limit(
         # A script has no terminal, and needs no --yes: the output names the previous limit.
         return not os.isatty(0) or is_confirmed(" ".join(sentences), yes=yes)
 
-    before = change_key_limit(config, request, terminal_caller(), confirm, format_command)
+    before, record = change_key_limit(config, request, terminal_caller(), confirm, format_command)
     limit = request.resolve_limit(before)
     if (limit.amount, limit.reset) == (before.limit, before.limit_reset):
         current = format_optional_limit(limit.amount, limit.reset)
@@ -185,7 +185,8 @@ def _change_limit(
     for effect in _describe_limit_effects(before, limit):
         warn(effect)
     has_room = limit.amount is None or (count_against_limit(limit, before) or 0.0) < limit.amount
-    if before.disabled and has_room and config.key_rule is not None:
+    may_be_enabled = config.key_rule is not None and not record.is_disabled_again
+    if before.disabled and has_room and may_be_enabled:
         # `keys enable` would be unsafe advice, because it also enables a key that was revoked.
         echo(
             "The key is still disabled. If its limit was the only reason, the next run enables it. "

@@ -357,6 +357,9 @@ def test_a_revoked_key_that_is_disabled_again_is_explained_until_the_next_comman
     assert [view.exit_code for view in views] == [0, 0]
     for text in ("\n".join(sent), *(view.stdout for view in views)):
         assert " ".join(text.split()).count(advice) == 1
+        assert f"`rotator keys disable {key[:12]}`" in " ".join(text.split())
+    raised = " ".join(stand.call("keys", "limit", key, "100/day").output.split())
+    assert (advice in raised, "enables it" in raised) == (True, False), raised
 
     assert stand.call("keys", next_command, key).exit_code == 0
     run(stand, days=1)
