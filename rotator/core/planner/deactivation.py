@@ -26,7 +26,6 @@ from rotator.core.model.request import is_emergency
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.claims import build_claim
 from rotator.core.planner.retirement import (
-    is_behind_due_key,
     order_retiring_keys,
     plan_record_disabled,
     plan_retirement,
@@ -78,22 +77,12 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
     findings = [finding]
     for key in keys_to_disable:
         key_plan = _plan_key_deactivation(snapshot, ledger.paused, key)
-        if (key_plan.action or key_plan.needs) and not _must_wait_for_turn(snapshot, key):
+        if key_plan.action or key_plan.needs:
             return key_plan
         findings += key_plan.findings
     if ledger.paused.why is Reason.OVER_LIMIT and (limits_plan := plan_limits(snapshot)):
         return limits_plan
     return plan_exemption_end(snapshot) or _plan_cleanup(snapshot, ledger.paused, findings)
-
-
-def _must_wait_for_turn(snapshot: Snapshot, key: ServedKey | RetiringKey) -> bool:
-    """Return whether an old key whose disable has failed leaves this retry to another old key.
-
-    Disables precede the cleanup and ignore the backoff, so no other key would ever be deleted.
-    """
-    if isinstance(key, ServedKey) or snapshot.ledger.failure is None:
-        return False
-    return key.disable_claimed and is_behind_due_key(snapshot, key)
 
 
 def _describe_deactivation_source(snapshot: Snapshot, deactivation: Deactivation) -> str:

@@ -92,14 +92,12 @@ def _build_finding(snapshot: Snapshot, key: RetiringKey) -> Finding:
     now = snapshot.earliest_now
     if blocker is None and find_next_opening(snapshot.target.policy, now) > now:
         return Finding(Reason.BLOCKED, CLOSED_WINDOW_CAUSE, key.hash, is_expected=True)
-    reason = Reason.BLOCKED
     cause = blocker.sentence if blocker else "rotator disables it once a run shows it to be unused."
     if blocker is None and snapshot.ledger.failure is not None:
-        reason = Reason.BACKING_OFF  # Nothing says that the key is in use.
         cause = f"Old key {short_hash(key.hash)} is past its drain deadline, and still enabled."
     retire = f"rotator retire {snapshot.target.name} {short_hash(key.hash)}"
     detail = f"{cause} If no application needs the key, run `{retire}` to disable it now."
-    return Finding(reason, detail, key.hash, is_expected=blocker is None)
+    return Finding(Reason.BLOCKED, detail, key.hash, is_expected=blocker is None)
 
 
 def _build_unconfigured_finding(

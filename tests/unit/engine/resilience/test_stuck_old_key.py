@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.cli.common.target_format import print_details
 from rotator.core.formatting import short_hash
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
@@ -94,6 +95,17 @@ def test_runs_that_each_rotate_get_past_a_failing_delete(every_delete_fails):
         keys.append(harness.served_hash())
     assert harness.list_working(keys) == keys[-2:]
     assert harness.list_existing(keys) == (keys if every_delete_fails else [keys[0], *keys[-3:]])
+
+
+def test_runs_that_each_rotate_get_past_a_failing_disable():
+    harness = LastingHarness(targets=(target(),))
+    harness.run()
+    keys = [harness.served_hash()]
+    harness.fail(DISABLE, keys[0])
+    for _ in range(8):
+        harness.run_schedule(DAY, every=DAY)
+        keys.append(harness.served_hash())
+    assert harness.list_working(keys) == [keys[0], *keys[-2:]]
 
 
 @pytest.mark.parametrize("runs", [1, 2])
@@ -253,15 +265,28 @@ def test_the_served_key_of_a_stopped_customer_does_not_wait_for_its_turn():
 
 
 @pytest.mark.parametrize("every", [HOUR / 4, 2 * HOUR], ids=["within the backoff", "after it"])
-def test_a_stopped_customers_other_old_keys_are_deleted(every):
+def test_a_stopped_customers_other_old_keys_are_disabled(every):
     harness = LastingHarness()
     stuck, _, _ = keys = harness.add_old_keys(3)
     harness.fail(DISABLE, stuck)
     set_access(harness, AccessState.SUSPENDED)
     harness.run_schedule(max(6 * HOUR, 8 * every), every)
-    assert harness.list_existing(keys) == [stuck]
+    assert harness.list_working(keys) == [stuck]
     harness.failing.clear()
     harness.run_schedule(every, every)
+    assert not working_keys(harness)
+
+
+@pytest.mark.parametrize("failed_runs", [1, 2, 3])
+def test_a_stopped_customers_working_key_does_not_wait_for_a_delete(failed_runs):
+    harness, _ = stick_old_key(DELETE)
+    (old,) = harness.add_old_keys(1)
+    harness.run()
+    harness.fail(DISABLE, old)
+    set_access(harness, AccessState.SUSPENDED)
+    harness.run_schedule(failed_runs * HOUR, every=HOUR)
+    del harness.failing[DISABLE, old]
+    harness.run_schedule(HOUR, every=HOUR)
     assert not working_keys(harness)
 
 
@@ -305,7 +330,7 @@ def test_waiting_for_its_turn_does_not_repeat_the_alerts_about_a_key_in_use():
     assert max(harness.alerts.values()) == 1
 
 
-def test_the_status_does_not_suggest_that_a_key_which_waits_for_its_turn_is_in_use():
+def test_the_status_does_not_suggest_that_a_key_which_waits_for_its_turn_is_in_use(capsys):
     harness = LastingHarness()
     keys = harness.add_old_keys(2)
     harness.fail(DISABLE)
@@ -316,5 +341,9 @@ def test_the_status_does_not_suggest_that_a_key_which_waits_for_its_turn_is_in_u
         assert "in use" not in finding.sentence
         assert "unused" not in finding.sentence
         assert f"rotator retire app {short_hash(finding.key)}" in finding.sentence
-    assert {old.progress.why for old in status.retiring} == {Reason.BACKING_OFF}
+    print_details(status, harness.clock.now())
+    assert capsys.readouterr().out.count(f"drain. {Reason.BACKING_OFF.meaning}") == 2
+    # JSON and metrics have these codes.
+    assert [finding.reason for finding in status.findings if finding.key] == [Reason.BLOCKED] * 2
+    assert {old.progress.why for old in status.retiring} == {Reason.SUPERSEDED}
     assert status.problem_reasons == {Reason.UNAVAILABLE}
