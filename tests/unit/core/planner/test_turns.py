@@ -1,0 +1,53 @@
+"""Which old keys wait for their turn after a failure, and how the status describes the wait."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.core.model.actions import Plan
+from rotator.core.model.request import OperatorRequest
+from rotator.core.planner.retirement import plan_retirement
+from rotator.core.planner.status import build_target_status
+from rotator.core.reasons import Reason
+from tests.support.samples.builders import (
+    DAY,
+    DELETED,
+    FAILURE,
+    NOW,
+    B,
+    ledger,
+    retiring,
+    snapshot,
+)
+
+
+@pytest.mark.parametrize(
+    ("fields", "operator_request", "waits"),
+    [
+        ({}, None, False),
+        ({"disable_claimed": True}, None, True),
+        ({"disable_claimed": True, "disabled_at": NOW}, None, False),
+        ({"delete_claimed": True, "disabled_at": NOW}, None, True),
+        ({"disable_claimed": True}, OperatorRequest(compromised=True), False),
+    ],
+    ids=["first disable", "next disable", "first delete", "next delete", "emergency"],
+)
+def test_a_never_served_key_backs_off_only_after_its_own_failure(fields, operator_request, waits):
+    stored = ledger(retiring=(retiring(B, Reason.NEVER_SERVED, **fields),), failure=FAILURE)
+    planned = plan_retirement(snapshot(stored, request=operator_request))
+    assert bool(planned.needs) is not waits
+
+
+@pytest.mark.parametrize(
+    ("failure", "changes", "reason"),
+    [
+        (FAILURE, {}, Reason.BACKING_OFF),
+        (None, {}, Reason.BLOCKED),
+        (FAILURE, {"secret": DELETED}, Reason.BLOCKED),
+    ],
+    ids=["waits for its turn", "waits for a run", "has a blocker"],
+)
+def test_the_finding_about_a_key_past_its_deadline_names_the_wait(failure, changes, reason):
+    stored = ledger(retiring=(retiring(B, since=NOW - 40 * DAY),), failure=failure)
+    status = build_target_status(snapshot(stored, **changes), Plan(Reason.NOT_DUE))
+    assert [finding.reason for finding in status.displayed_findings if finding.key == B] == [reason]
