@@ -58,7 +58,7 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
     finding = Finding(ledger.paused.why, _describe_deactivation_source(snapshot, ledger.paused))
     keys_to_disable = [
         key
-        for key in (ledger.served, *order_retiring_keys(ledger))
+        for key in (ledger.served, *order_retiring_keys(snapshot))
         if key is not None and compute_desired_state(snapshot, key).why is ledger.paused.why
     ]
     if not snapshot.may_read_values:

@@ -59,6 +59,17 @@ def test_without_a_failure_the_oldest_key_goes_first_even_before_a_leaked_key():
     assert not harness.alerts
 
 
+def test_a_key_that_was_suspended_and_resumed_keeps_its_place():
+    harness = LastingHarness()
+    for access in (AccessState.ACTIVE, AccessState.SUSPENDED, AccessState.ACTIVE):
+        set_access(harness, access)
+        harness.run(full=True)
+    keys = harness.add_old_keys(2)
+    harness.requests.clear()
+    harness.run_schedule(2 * HOUR, every=2 * HOUR)
+    assert harness.list_changes() == [("disable", key) for key in keys]
+
+
 @pytest.mark.parametrize("position", range(3))
 @pytest.mark.parametrize("call", [LOOKUP, DISABLE, DELETE])
 def test_a_daemon_disables_and_deletes_the_other_keys(call, position):
