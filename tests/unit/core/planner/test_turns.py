@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from rotator.core.model.actions import Plan
@@ -33,7 +35,8 @@ from tests.support.samples.builders import (
     ids=["first disable", "next disable", "first delete", "next delete", "emergency"],
 )
 def test_a_never_served_key_backs_off_only_after_its_own_failure(fields, operator_request, waits):
-    stored = ledger(retiring=(retiring(B, Reason.NEVER_SERVED, **fields),), failure=FAILURE)
+    failure = replace(FAILURE, count=2)
+    stored = ledger(retiring=(retiring(B, Reason.NEVER_SERVED, **fields),), failure=failure)
     planned = plan_retirement(snapshot(stored, request=operator_request))
     assert bool(planned.needs) is not waits
 
