@@ -217,6 +217,7 @@ class _FakeBackend:
     """What a runtime asks of a store besides its ports. Like Vault, the fakes offer none of it."""
 
     key_search = None
+    vault = None
 
     def set_clock(self, _fetch_time: object) -> None:
         """Do nothing, because the fakes have their own clock."""
