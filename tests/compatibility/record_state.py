@@ -45,8 +45,21 @@ def hide_temporary_path(text: str, stand: Stand) -> str:
     return text.replace(str(stand.folder), "/var/log/rotator")
 
 
+def disable_revoked_key_again(stand: Stand) -> None:
+    """Let the rule disable an unmanaged key that was enabled after its revocation."""
+    key = make_key(stand, "leaked", limit=10)
+    stand.sandbox.account.spend(key, 10)
+    stand.write([], more='[unmanaged_keys]\nover_limit = "disable"\n')
+    program = Program(stand)
+    program.do("run --once")
+    program.do(f"keys disable {key}")
+    stand.sandbox.account.set_disabled(key, disabled=False)
+    program.do("run --once")
+
+
 def bring_to_stages(stand: Stand) -> None:
     """Leave the sandbox's Vault with a document of each kind."""
+    disable_revoked_key_again(stand)
     stand.sandbox.account.spend(make_key(stand, "runaway"), 60)
     stand.write([])
     monitor_unmanaged_keys(stand)
