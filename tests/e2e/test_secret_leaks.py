@@ -46,7 +46,7 @@ PER_TARGET_ROUTES: dict[str, Commands] = {
     "mint": (ROTATE,),
     "verify": ((*ROTATE, "--json"),),
     "disable": ((*ROTATE, "--compromised"),),
-    "delete": ((*ROTATE, "--compromised"), ("run", "--once")),
+    "delete": (("run", "--once"),),  # follows the failed deletes of `_delete_old_keys`
     "ledger read": (*REPORTS, (*ROTATE, "--json")),
     "ledger write": (("run", "--once", "--json"), ROTATE),
     "metadata": (("status",), ROTATE),
@@ -153,6 +153,8 @@ def _run_commands(installation: Installation, echo: EchoInterceptor, route: str)
             WAIT_SECONDS,
         )
         daemon.stop()
+    if route == "delete":
+        _delete_old_keys(installation, echo)
     commands = itertools.cycle(PER_TARGET_ROUTES.get(route) or ONCE.get(route) or ())
     min_commands = len(PER_TARGET_ROUTES.get(route, ()))
     for number, command in zip(range(4 * len(CORRUPTIONS)), commands, strict=False):
@@ -161,6 +163,25 @@ def _run_commands(installation: Installation, echo: EchoInterceptor, route: str)
         ):
             break
         installation.run(*debug, *command)
+
+
+def _delete_old_keys(installation: Installation, echo: EchoInterceptor) -> None:
+    """Give each target a disabled key, and run rotator until it has tried to delete each one.
+
+    An emergency restarts the quarantine of every old key, so it must not alternate with those runs.
+    """
+    debug = ("--log-level", "debug")
+    emergency = (*debug, *ROTATE, "--compromised")
+    # A busy machine may need several attempts. The long quarantine leaves the deletes to the runs.
+    installation.configure(quarantine='"1h"')
+    eventually(lambda: installation.run(*emergency).code == 0, "old keys", WAIT_SECONDS)
+    installation.configure()
+
+    def run_and_check() -> bool:
+        installation.run(*debug, "run", "--once")
+        return not unapplied_corruptions(echo, "delete")
+
+    eventually(run_and_check, "a corrupted delete for each target", WAIT_SECONDS)
 
 
 @pytest.fixture(scope="module")
