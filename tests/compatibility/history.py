@@ -31,6 +31,7 @@ COMMITS = {
     "0.15.0": "39ed135d",
     "0.16.0": "84e21ec7",
     "0.17.0": "ec921cb6",
+    "0.18.0": "7c7afe42",
 }
 """The last commit of each release, oldest first."""
 
