@@ -53,7 +53,7 @@ class FollowUp:
 
     key_warnings: tuple[str, ...] = ()
     disabled_in_use: tuple[tuple[Observation, RetiringKey], ...] = ()
-    """The keys that were disabled soon after a late use, each with the observation of that time."""
+    """The disabled keys that may still be in use, each with the observation of that time."""
     recreated_secret: tuple[Snapshot, Finding] | None = None
     """The incident of an emptied secret that an emergency has written again, yet to be recorded."""
     created_first_key: bool = False

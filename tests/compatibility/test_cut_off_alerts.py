@@ -8,6 +8,7 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.sandbox.openrouter import key_hash
+from tests.compatibility.history import PREVIOUS
 from tests.support.clock import FIXED_DATE
 from tests.support.notifications import configure_lists
 from tests.support.releases.stages import Program
@@ -116,3 +117,21 @@ def test_a_recurring_removal_is_reported_once(stand, receiver, run, alternate):
     alternate("0.16.0")
     is_recurring = ["keeps being removed" in message["body"] for message in receiver.messages]
     assert is_recurring == [False, False, True]
+
+
+def test_a_cached_key_that_a_routine_run_disables_is_reported_once(
+    stand, receiver, pager, run, alternate
+):
+    lists = configure_lists(stand.folder, to=receiver, urgent=pager)
+    policy = 'every = "90d"\ngrace = "4d"'
+    stand.write(["shop", "worker", "tagger"], policy, more=f"[notify]\n{lists}")
+    run()
+    old_key = stand.value("worker")
+    assert stand.call("rotate", "worker").exit_code == 0
+    stand.times.advance(timedelta(days=1))
+    stand.sandbox.account.complete(f"Bearer {old_key}", {})
+    assert [run(hours=1), run(days=10)] == [0, 0]
+    alternate(PREVIOUS)
+    (message,) = receiver.messages
+    assert f"The old key {key_hash(old_key)[:12]} was disabled." in message["body"]
+    assert not pager.messages

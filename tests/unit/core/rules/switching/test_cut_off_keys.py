@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 
 from rotator.core.keys.model import SpendCounters
-from rotator.core.ledger.model import Deactivation, SpendingReading
+from rotator.core.ledger.model import ClaimKind, Deactivation, SpendingReading
+from rotator.core.model.actions import DisableOldKey
 from rotator.core.model.snapshot import PeerEntry
 from rotator.core.reasons import Reason
 from rotator.core.rules.spending_readings import REVOKED_IN_USE, apply_first_reading
@@ -179,7 +180,7 @@ def test_the_report_waits_for_another_process_s_claim():
 
 @pytest.mark.parametrize(("usage", "is_incident"), [(0.0, True), (1.0, False)])
 def test_disabling_a_key_in_use_is_an_incident_unless_the_new_key_has_spent(usage, is_incident):
-    entry = retiring(B, last_used_at=NOW - HOUR)
+    entry = retiring(B, since=NOW - 2 * DAY, last_used_at=NOW - HOUR)
     observed = snapshot(ledger(retiring=(entry,)), listing=listing(issued(A, usage=usage)))
     assert bool(check_cut_off(observed, entry)) is is_incident
 
@@ -194,3 +195,48 @@ def test_an_adopted_keys_spending_suggests_a_switch_only_after_the_old_keys_use(
     keys = listing(issued(A, last_used_at=NOW - HOUR))
     observed = snapshot(ledger(served=served(A, claimed_at=None), retiring=(entry,)), listing=keys)
     assert has_any_newer_key_spent(observed, entry) is has_switched
+
+
+# An old key whose last use was long ago.
+
+
+def is_incident(why=Reason.SUPERSEDED, *, entry=None, old=None, new=None, **changes):
+    """Disable a key that was last used a day after its replacement, which was 40 days ago."""
+    stored = ledger(retiring=(retiring(B, why, since=NOW - 40 * DAY, **entry or {}),))
+    old_key = issued(B, **{"usage": 5.0, "last_used_at": NOW - 39 * DAY, **(old or {})})
+    new_key = issued(A, **{"usage": 0.0, "last_used_at": NOW - 40 * DAY, **(new or {})})
+    changes.setdefault("target", target(policy=RotationPolicy(grace=4 * DAY)))
+    observed = snapshot(stored, lookups=key_lookups(old_key), **changes)
+    action = DisableOldKey(claim(ClaimKind.DISABLE), observed.target.secret)
+    # As in a daemon, the served key is looked up only after the disable.
+    disabled = find_key_disabled_in_use(observed, action)
+    observed = replace(observed, lookups=key_lookups(old_key, new_key))
+    return bool(disabled and check_cut_off(observed, disabled))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{}, {"new": {"last_used_at": None}}, {"entry": {"expires_at": NOW + HOUR}}],
+    ids=["the new key was only tested", "it was never used", "the old key had yet to expire"],
+)
+def test_a_routine_disable_of_a_key_that_was_kept_is_an_incident_however_old_the_use(changes):
+    assert is_incident(**changes)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        pytest.param({"old": {"last_used_at": NOW - 40 * DAY + HOUR / 2}}, id="switched in time"),
+        pytest.param({"old": {"last_used_at": None}}, id="never used"),
+        pytest.param({"old": {"usage": 0.0}}, id="never spent"),
+        pytest.param({"new": {"usage": 0.01}}, id="the new key has spent"),
+        pytest.param({"new": {"last_used_at": NOW - 38 * DAY}}, id="switched to free models"),
+        pytest.param({"new": EXHAUSTED}, id="exhausted limit"),
+        pytest.param({"entry": {"expires_at": NOW - HOUR}}, id="expired"),
+        pytest.param({"why": Reason.RETIRED}, id="retired"),
+        pytest.param({"why": Reason.COMPROMISED}, id="leaked"),
+        *EXEMPTIONS,
+    ],
+)
+def test_any_other_disable_of_a_key_that_is_long_idle_is_no_incident(changes):
+    assert not is_incident(**changes)
