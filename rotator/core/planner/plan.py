@@ -102,7 +102,11 @@ from rotator.core.planner.invariants import assert_invariants
 from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.planner.kv_refresh import add_kv_refresh
 from rotator.core.planner.next_rotation import REQUESTED_REASONS, find_rotation_blocker
-from rotator.core.planner.recovery import plan_claim_recovery, request_value_if_unread
+from rotator.core.planner.recovery import (
+    find_claim_failure,
+    plan_claim_recovery,
+    request_value_if_unread,
+)
 from rotator.core.planner.retirement import plan_retirement
 from rotator.core.planner.rollback import plan_rollback
 from rotator.core.planner.rotation import (
@@ -295,6 +299,8 @@ def _plan_expired_claim(snapshot: Snapshot) -> Plan:
     if not snapshot.may_read_values:
         claim = snapshot.claim
         assert claim is not None
+        if find_claim_failure(snapshot, claim):
+            return Plan(Reason.CLAIM_EXPIRED)  # No process died, and the failure has the cause.
         finding = Finding(
             Reason.CLAIM_EXPIRED,
             f"Process {claim.holder} held the claim ({claim.kind}).",

@@ -38,8 +38,14 @@ class AcquireClaim:
         The copy flags the keys as leaked, or the claim's key as being removed, if the edit says so.
         A disable claim also forgets an earlier disable of a retiring key. A delete claim also
         records the key's spending.
+
+        A rotation's claim ends a backoff that an operator's request has overridden, so that a
+        recovery does not take the earlier failure for this attempt's.
         """
         ledger = replace(ledger, claim=self.claim)
+        if self.claim.kind is ClaimKind.ROTATE and (failure := ledger.failure) is not None:
+            next_try = min(failure.next_try, self.claim.started_at)
+            ledger = replace(ledger, failure=replace(failure, next_try=next_try))
         if self.mark_compromised is not None:
             return self.mark_compromised.apply(ledger)
         if self.claim.key is not None and self.claim.kind is ClaimKind.DISABLE:

@@ -434,8 +434,9 @@ def test_all_that_is_known_of_a_key_is_remembered_when_it_retires_and_when_it_re
 
 
 def after_failure(base: Snapshot, **changes: object) -> Snapshot:
-    """Return the snapshot with a recorded failure and the given changes."""
-    return replace(with_ledger(base, failure=FAILURE), **changes)  # type: ignore[arg-type]
+    """Return the snapshot with a failure from before its claim, and the given changes."""
+    failure = replace(FAILURE, next_try=claim().started_at)
+    return replace(with_ledger(base, failure=failure), **changes)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
