@@ -23,3 +23,12 @@ def sanitize_message(text: str, *secrets: str) -> str:
     text = redact(text[:_MAX_REDACTED_CHARS])
     text = " ".join("".join(char if char.isprintable() else " " for char in text).split())
     return text if len(text) <= MAX_MESSAGE_CHARS else text[: MAX_MESSAGE_CHARS - 1] + "…"
+
+
+def sanitize_error(text: str, *secrets: str) -> str:
+    """Return `sanitize_message` for words that become part of one of rotator's error messages.
+
+    Backticks become apostrophes, because they mark commands to run, and a notification does not
+    escape the mentions and links between them.
+    """
+    return sanitize_message(text, *secrets).replace("`", "'")

@@ -26,7 +26,7 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from rotator.network.http_dates import parse_http_date
-from rotator.network.sanitize import sanitize_message
+from rotator.network.sanitize import sanitize_error
 from rotator.network.urls import format_origin
 
 SERVICE = "vault"
@@ -225,7 +225,7 @@ def _describe_error_message(message: str, raw: RawVaultResponse, endpoint: str) 
     if any(text in message for text in sent_strings if len(text) >= _MIN_ECHOED_CHARS):
         # A proxy that echoes requests may also echo responses, whose secrets we could not mask.
         return Problem("the error message is hidden because it repeats the request")
-    cause = sanitize_message(message, *sent_strings) or f"rejected ({raw.status})"
+    cause = sanitize_error(message, *sent_strings) or f"rejected ({raw.status})"
     if "Vault is sealed" in message:
         return Problem(cause, f"unseal {endpoint} with `vault operator unseal`")
     if "failed to verify client's certificate" in message:  # status 500, but waiting does not help
