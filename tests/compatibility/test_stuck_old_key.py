@@ -1,4 +1,4 @@
-"""0.17.0 retries only the oldest key, but shares the failure's record and the sent alerts."""
+"""The previous release shares a stuck key's failure record, and the sent alerts."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.compatibility.history import PREVIOUS
 from tests.support.clock import FIXED_DATE
 from tests.support.notifications import configure_lists
 from tests.support.releases.stages import Program
@@ -16,10 +17,10 @@ POLICY = 'every = "90d"\ngrace = "4h"\nquarantine = "4h"'
 
 
 @pytest.mark.usefixtures("advance_clock", "instant_sleep")
-def test_the_alert_repeats_only_after_a_disable_or_a_delete(stand, receiver, released):
+def test_alternating_runs_report_a_stuck_key_once(stand, receiver, released):
     stand.times.shift = FIXED_DATE - stand.times()
     stand.write(policy=POLICY, more=f"[notify]\n{configure_lists(stand.folder, to=receiver)}")
-    old = Program(stand, released("0.17.0"))
+    old = Program(stand, released(PREVIOUS))
 
     def run_both(hours):
         """The second run falls into the backoff, where it would resolve an alert that it lacks."""
@@ -46,14 +47,12 @@ def test_the_alert_repeats_only_after_a_disable_or_a_delete(stand, receiver, rel
         run_both(hours=2.5)
     assert stand.issued()[other]["deleted"]
     alerts = list_alerts()
-    assert 1 <= len(alerts) <= 3
+    assert len(alerts) == 1
     assert all("a change keeps failing" in title for title in alerts)
 
-    # 0.17.0 makes a retry too.
+    # The previous release makes a retry too.
     stand.times.advance(timedelta(hours=2))
     old.run_shifted("run", "--once")
-    alerts = list_alerts()
     run_both(hours=2)
     stand.call("run", "--once")
     assert list_alerts() == alerts
-    assert len(alerts) <= 3

@@ -222,6 +222,7 @@ class Reconciler:
                 request=request,
                 observation=observation,
                 previous_failure=previous_failure,
+                cleared_failure=report.cleared_failure if report is not None else None,
             )
 
         self._run_and_record(target, request, work)

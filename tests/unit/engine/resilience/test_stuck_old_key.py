@@ -304,13 +304,12 @@ def test_a_stopped_customers_working_key_does_not_wait_for_a_delete(failed_runs)
 # What operators see.
 
 
-def test_the_alert_repeats_at_most_once_for_each_disable_or_delete():
+def test_another_keys_disable_or_delete_does_not_repeat_the_alert():
     harness, _ = stick_old_key(DELETE)
     keys = harness.add_old_keys(1)
     harness.run_schedule(8 * HOUR)
     assert not harness.list_existing(keys)
-    assert set(harness.alerts) == {"failing"}
-    assert 1 <= harness.alerts["failing"] <= 3
+    assert harness.alerts == {"failing": 1}
     before = harness.alerts.copy()
     harness.run_schedule(8 * HOUR)
     assert harness.alerts == before
