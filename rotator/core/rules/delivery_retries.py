@@ -191,12 +191,12 @@ def describe_slow_retries(snapshot: Snapshot) -> str:
         cause = f"A key that no longer works keeps coming back in {format_names(paths)}. "
     return (
         f"{cause}Each attempt may restart the application, so rotator now tries only "
-        f"once a day, or hourly for one day after a revocation. {advise_delivery(snapshot)}"
+        f"once a day, or hourly for one day after a revocation. {advise_delivery(snapshot.target.name)}"
     )
 
 
-def advise_delivery(snapshot: Snapshot) -> str:
-    return f"Fix the cause, and then run `rotator deliver {snapshot.target.name}`."
+def advise_delivery(name: str) -> str:
+    return f"Fix the cause, and then run `rotator deliver {name}`."
 
 
 def _is_exhausted(snapshot: Snapshot, attempts: DeliveryAttempts) -> bool:

@@ -47,7 +47,7 @@ def test_status_states_a_failure_once_with_all_of_its_effects(app):
     for status in app.run("status", NAME, code=3), app.run("status", code=3):
         assert status.count("hook #1") == status.count("exit code 7") == 1
         assert "Old keys stay enabled" in status
-        assert f"run `rotator deliver {NAME}`" in status
+        assert status.count(f"run `rotator deliver {NAME}`") == 1
         for repetition in "A hook or a file update", "yet to be delivered", "not have switched":
             assert repetition not in status
     (target,) = app.stand.document("status", code=3)["targets"]
@@ -133,3 +133,24 @@ def test_repairs_are_counted_across_runs_that_are_far_apart(app):
     assert "keeps coming back" in app.run("status", NAME, code=3)
     app.wait(code=None, days=1)
     assert (app.key(), app.take_log()) == (app.stand.value(), ["restart"])
+
+
+def test_a_failed_restart_is_followed_by_the_command_that_repeats_it(app):
+    fail_restart(app)
+    advice = f"exit code 7. Fix the cause, and then run `rotator deliver {NAME}`. The served key"
+    assert advice in app.run("status", code=None)
+    assert advice in app.wait(None, minutes=10)
+    app.set_failing("restart", fails=False)
+    app.run("deliver", NAME)
+    assert "rotator deliver" not in app.run("status")
+
+
+def test_a_failed_hook_before_a_disable_gets_no_advice_to_deliver(app):
+    app.configure(app.hook("guard").replace('"published"', '"before_disable"'))
+    app.set_failing("guard")
+    app.run("rotate", NAME)
+    app.use(app.key())
+    app.drain(None)
+    status = app.run("status", code=None)
+    assert "exit code 7" in status
+    assert "rotator deliver" not in status
