@@ -196,9 +196,11 @@ def check_web(fleet, daemon):
     expected = fleet.expected()
     for name, reasons in expected.items():
         shown = html.unescape(page.render({"q": name}).decode())
-        assert any(Reason(reason).meaning in shown for reason in reasons), describe(
-            fleet, daemon, name
+        phrases = (
+            "limit reached" if reason == "limit_spent" else Reason(reason).meaning
+            for reason in reasons
         )
+        assert any(phrase in shown for phrase in phrases), describe(fleet, daemon, name)
         assert any(totals[reason] for reason in reasons), (name, reasons)
         if "/" not in name:
             assert {labels["reason"] for labels in series if labels["target"] == name} & reasons
