@@ -10,6 +10,7 @@ import click
 import pytest
 
 from rotator.cli.app import COMMANDS, cli
+from tests.support.command_line import run_cli
 from tests.support.modules import product_files
 from tests.support.paths import ROOT
 
@@ -75,3 +76,16 @@ def test_each_quoted_command_exists() -> None:
     ]
     assert len(quoted) > 200
     assert [entry for entry in quoted if find_unknown_word(entry[1])] == []
+
+
+def test_each_quoted_link_to_the_manual_opens() -> None:
+    links = {
+        " ".join(link.split())
+        for file in product_files()
+        if "`rotator docs" in (source := file.read_text())
+        for text in list_strings(ast.parse(source))
+        for link in re.findall(r"`rotator (docs\s[^`]+)`", text)
+        if not PLACEHOLDER.search(link)
+    }
+    assert {"docs runbook old-key-in-use", "docs vault run-staging-and-production"} <= links
+    assert [link for link in links if run_cli(*link.split()).exit_code] == []

@@ -31,3 +31,14 @@ def test_the_announced_day_is_the_planned_one(stand, command, age, latest):
     assert (datetime.fromisoformat(announced).date() - stand.times().date()).days <= latest
     newcomer.rotator("run", "--once")
     assert f'"next_due":"{announced}' in newcomer.rotator("status", "shop", "--json").stdout
+
+
+@pytest.mark.parametrize(("age", "is_warned"), [(200, True), (2, False)])
+def test_only_an_early_first_rotation_gets_a_warning(stand, age, is_warned):
+    newcomer = Newcomer(stand.folder, stand.sandbox)
+    stand.sandbox.vault.write("apps/shop", {"KEY": newcomer.make_key()})
+    stand.times.shift += timedelta(days=age)
+    output = " ".join(newcomer.call().output.split())
+    assert "Reading 1 secret." in output
+    assert "These dates apply if rotator starts today." in output
+    assert ("make sure that its application can load a new key" in output) is is_warned
