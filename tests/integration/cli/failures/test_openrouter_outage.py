@@ -28,3 +28,15 @@ def test_leaked_ends_the_provider_s_sentence_once(outage, monkeypatch):
     monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", outage.value().encode)
     output = run(outage, "leaked", "--yes", code=None)
     assert "User not found. Pass" in output
+
+
+def test_a_mistyped_management_key_at_the_setup_promises_no_resumption(stand):
+    file = stand.folder / "app.env"
+    file.write_text(f"OPENROUTER_API_KEY={stand.make_key()}\n")
+    stand.path.unlink()
+    stand.environment["OPENROUTER_MANAGEMENT_KEY"] = stand.sandbox.management_key[:-1]
+    options = ("--yes", "--base-url", stand.sandbox.openrouter_url, str(file))
+    for command in ("init", "--store", str(stand.folder / "store")), ("add",):
+        output = run(stand, *command, *options, code=3)
+        assert "check that you copied all of it, or create a new management key" in output
+        assert output.endswith("An outage of OpenRouter can look the same")
