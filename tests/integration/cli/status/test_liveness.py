@@ -92,6 +92,7 @@ def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(
         assert shown["next_at"] > shown["at"]
         assert len(stand.sandbox.vault.secrets[LIVENESS_PATH]) == 1
         assert "rotator is running on" in stand.call("status").stdout
+        assert "last run: rotator is running on" in stand.call("check").stdout
     assert "rotator last ran" in stand.call("status").stdout
 
 
