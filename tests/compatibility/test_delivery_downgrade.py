@@ -22,6 +22,22 @@ def test_the_previous_release_continues_with_the_hook_that_failed(embedded, rele
     assert hooks == ["restart", "announce"]
 
 
+@pytest.mark.slow
+def test_the_previous_release_runs_each_command_of_a_repeated_push(embedded, released):
+    first, second = (embedded.folder / name for name in ("first", "second"))
+    pushes = ("--push", f"cat > {first}", "--push", f"cat > {second}")
+    assert embedded.call("add", "--name", "ci", *pushes, "--yes").exit_code == 0
+    leaked = second.read_text()
+    first.unlink()
+    first.mkdir()  # the first push fails
+    previous = Program(embedded, released(PREVIOUS))
+    assert previous.run("rotate", "ci", "--compromised").returncode == 3
+    assert second.read_text() != leaked
+    first.rmdir()
+    previous.do("deliver ci")
+    assert first.read_text() == second.read_text()
+
+
 def hand_over(embedded, before, after):
     """Let a delivery fail in `before`, and return the hooks that `after` runs to finish it."""
     app = Application(embedded)

@@ -387,7 +387,7 @@ def _confirm_limit(operation: Operation, plan: TargetPlan) -> None:
 
 def _format_audit_detail(plan: TargetPlan) -> str:
     """Return the files and flags for the audit trail. A command is left out, as it may be private."""
-    flags = [] if plan.hook is None else ["--push" if plan.hook.hook.is_push else "--restart"]
+    flags = ["--push" if plan.is_push else "--restart"] if plan.hooks else []
     flags += ["--replaces"] if plan.replaced_key else []
     flags += [f"--every {format_duration(plan.period.every)}"] if plan.period else []
     flags += [f"--limit {plan.limit.amount} --limit-reset {plan.limit.reset}"] if plan.limit else []

@@ -52,6 +52,15 @@ def test_a_failed_test_shows_the_cause_and_add_corrects_the_command(user, add):
     user.run("status")
 
 
+def test_several_commands_are_tested_together_and_leaving_one_out_needs_no_test(user, add):
+    output = add("exit 7", "y\n", ".env", "--restart", RECORD, code=3)
+    assert "run the restart commands now" in output
+    assert "Repeat the other --restart options too" in output
+    assert "its hooks succeeded" in add("true", "y\n", ".env", "--restart", RECORD)
+    assert QUESTION not in add(RECORD, "y\n")
+    assert user.commands() == [RECORD]
+
+
 def test_the_question_names_the_other_hooks_that_the_test_runs(user, add):
     add("true billing", "n\n")
     shop = user.write("shop/.env", f"KEY={user.key}\n")

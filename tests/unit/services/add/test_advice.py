@@ -170,8 +170,20 @@ def test_the_saved_path_has_no_link_that_a_reboot_deletes(tmp_path):
 
 
 def advise(file, command, **environ):
-    request = AddRequest(file.with_name("config.toml"), None, file.parent, (file,), command)
+    request = AddRequest(file.with_name("config.toml"), None, file.parent, (file,), (command,))
     return "\n".join(list_command_warnings(request, environ))
+
+
+def test_one_daemon_reload_serves_the_later_restart_commands(tmp_path):
+    unit = tmp_path / "shop.service"
+    unit.write_text("[Service]\n")
+
+    def is_warned(*commands):
+        request = AddRequest(tmp_path / "config.toml", None, tmp_path, (unit,), commands)
+        return "systemd caches" in "".join(list_command_warnings(request, {}))
+
+    assert not is_warned("systemctl daemon-reload", "systemctl restart shop")
+    assert is_warned("systemctl restart shop", "systemctl daemon-reload")
 
 
 @pytest.mark.parametrize(
