@@ -360,6 +360,20 @@ def test_with_vault_the_command_prints_tables_that_work(user):
     assert user.env.with_name("log").exists()
 
 
+def test_with_vault_a_file_with_a_target_s_key_is_led_to_that_target(user):
+    stand = Stand(user.home, user.stand.sandbox, user.stand.times)
+    text = stand.write(["app"]).read_text()
+    stand.put(user.key, "app")
+    hint = " ".join(stand.call("add", ".env").stdout.split())
+    assert "repeat this command with that target's --name" in hint.partition("vault kv")[0]
+    steps = stand.call("add", ".env", "--name", "app").stdout
+    assert "[[target]]" not in steps
+    (files,) = (line for line in steps.splitlines() if "files = " in line)
+    stand.path.write_text(f"{text}{files}\n")
+    assert stand.call("rotate", "app").exit_code == 0
+    assert user.keys_in(user.env) == [stand.value("app")] != [user.key]
+
+
 def test_a_served_key_that_was_commented_out_does_not_hide_the_files_new_key(user):
     user.add(user.env)
     key = user.create_key()
