@@ -45,6 +45,7 @@ esac""",
     "pm2": "cp .env loaded",
     "systemctl": "cp .env loaded",
     "gh": "cat > ~/pushed",
+    "aws": 'for last; do :; done; cat "${last#file://}" > ~/pushed-to-aws',
     "openclaw": "cat > ~/pushed",
     # The directory ~/web2 stands for the home directory on a second machine.
     "scp": 'cp "$1" "$HOME/${2%%:*}/${2#*:}"',
@@ -119,6 +120,17 @@ def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
     assert reader.key_in("shop/loaded") == reader.keys["shop"]
     assert reader.stand.works((reader.home / "pushed").read_text())
     assert re.search(r"^  used ", output, re.MULTILINE)
+
+
+@pytest.mark.slow
+def test_the_application_guide_adds_a_second_destination(reader):
+    replaced = Secret(reader.stand.make_key("ci")).sha256()
+    first, both = blocks("applications.md", "Push the key to a CI or hosting secret")
+    reader.paste(first.replace("HASH", replaced[:12]) + both)
+    key = reader.key_in("pushed")
+    assert (reader.home / "pushed-to-aws").read_text() == key
+    reader.paste("rotator rotate ci --compromised")
+    assert reader.key_in("pushed-to-aws") == reader.key_in("pushed") != key
 
 
 @pytest.mark.slow
