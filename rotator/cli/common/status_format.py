@@ -172,7 +172,8 @@ def print_notes(
         if status.failure is not None:
             sentences.append(f"failing {format_failure(status, status.failure, now)}")
         if row.empty_location:
-            sentences.append(row.empty_location)
+            advice = ". If that is a mistake, correct the target's `secret` or `field`"
+            sentences.append(row.empty_location + (advice if row.leaves_key_behind else ""))
         if row.next_attachments:
             sentences.append(
                 f"the next key gets {', '.join(f'the {attachment}' for attachment in row.next_attachments)}"
