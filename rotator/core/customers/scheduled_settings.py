@@ -91,6 +91,14 @@ def replace_current_value(
     return value
 
 
+def find_scheduled_end(schedules: Mapping[str, str], now: datetime) -> datetime | None:
+    """Return when the customer's access is next scheduled to end, or None."""
+    for starts_at, name, value in upcoming_changes(schedules, now):
+        if name == "state" and value == AccessState.ENDED:
+            return starts_at
+    return None
+
+
 def state_until_scheduled_end(
     state: AccessState, schedules: Mapping[str, str], now: datetime
 ) -> str:
@@ -98,10 +106,8 @@ def state_until_scheduled_end(
 
     Every other scheduled change of state is dropped.
     """
-    for starts_at, name, value in upcoming_changes(schedules, now):
-        if name == "state" and value == AccessState.ENDED:
-            return append_schedule_step(state, starts_at, AccessState.ENDED)
-    return str(state)
+    end = find_scheduled_end(schedules, now)
+    return str(state) if end is None else append_schedule_step(state, end, AccessState.ENDED)
 
 
 def schedule_value(
