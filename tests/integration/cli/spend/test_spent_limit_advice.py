@@ -51,6 +51,7 @@ def test_on_a_schedule_the_advised_commands_end_the_outage(stand, advance_clock,
     assert not is_request_accepted(stand)
     raise_limit, apply_limit = list_commands(logged)[:2]
     assert list_commands(run(stand, "status")) == [raise_limit, apply_limit]
+    assert apply_limit in list_commands(" ".join(run(stand, "check").split()))
     run(stand, *raise_limit, "--yes")
     run(stand, *apply_limit)
     assert is_request_accepted(stand)
