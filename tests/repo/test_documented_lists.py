@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.tables import DOCS, find_outdated_files, parse_field_entries
+from docs.tables import DOCS, find_outdated_files, load_alert_rules, parse_field_entries
 from rotator.adapters import hooks
 from rotator.adapters.audit.verify import AuditFindingKind
 from rotator.adapters.hooks import INHERITED_ENV_VARS
@@ -140,6 +140,13 @@ def test_the_daily_quota_of_first_keys_matches_the_limits_page() -> None:
     assert f"{allowed:,.0f} customers have their first key" in part(
         "docs/limits.md", "## Write rate and memory\n", "\n## "
     )
+
+
+def test_the_runbook_lists_exactly_the_critical_alerts() -> None:
+    severities = {rule["alert"]: rule["labels"]["severity"] for rule in load_alert_rules()}
+    critical = {alert for alert, severity in severities.items() if severity == "critical"}
+    assert first_column(part("docs/runbook.md", "`severity: critical`:\n\n")) == critical
+    assert severities["RotatorCustomersNeedAttention"] == "warning"
 
 
 def test_every_http_route_is_listed() -> None:
