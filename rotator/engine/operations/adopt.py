@@ -7,11 +7,10 @@ from functools import partial
 from rotator.core.model.borrowing import describe_borrowed_keys
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
-from rotator.core.reasons import Reason
+from rotator.core.reasons import NON_RETRYABLE, Reason
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.outcome import (
-    NON_RETRYABLE,
     confirm_published,
     failure_outcome,
     finding_outcome,

@@ -11,7 +11,7 @@ from rotator.core.model.actions import NeedKeyListing, NeedKeyLookup, Observatio
 from rotator.core.model.borrowing import describe_borrowed_keys
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
-from rotator.core.reasons import Reason
+from rotator.core.reasons import NON_RETRYABLE, Reason
 from rotator.core.rules.conditions import check_foreign_value
 from rotator.core.spending.adopted_keys import is_exemption_temporary
 from rotator.core.spending.exemptions import (
@@ -28,7 +28,6 @@ from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.outcome import (
-    NON_RETRYABLE,
     confirm_published,
     failure_outcome,
     finding_outcome,

@@ -14,7 +14,7 @@ from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.delivery import is_deliverable
-from rotator.core.reasons import Reason
+from rotator.core.reasons import NON_RETRYABLE, Reason
 from rotator.core.rules.conditions import check_foreign_value
 from rotator.core.rules.renames import build_detached_hooks_finding
 from rotator.core.target import HookEvent
@@ -24,7 +24,6 @@ from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_led
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.outcome import (
-    NON_RETRYABLE,
     confirm_published,
     failure_outcome,
     finding_outcome,

@@ -13,14 +13,13 @@ from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.rollback import choose_rollback_key, find_key_rollback_blocker
-from rotator.core.reasons import Reason
+from rotator.core.reasons import NON_RETRYABLE, Reason
 from rotator.core.rules.desired_state import is_compromised
 from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
 from rotator.engine.operations.ledger_edits import edit_ledger, edit_peer_ledgers
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation, resolve_key_prefix
 from rotator.engine.operations.outcome import (
-    NON_RETRYABLE,
     baseline_key,
     confirm_published,
     failure_outcome,

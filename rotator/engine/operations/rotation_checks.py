@@ -9,11 +9,10 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import is_emergency
 from rotator.core.planner.emergency import is_ledger_stale
-from rotator.core.reasons import Reason
+from rotator.core.reasons import NON_RETRYABLE, Reason
 from rotator.engine.operations.loop import MIN_RETRY_SECONDS
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.outcome import (
-    NON_RETRYABLE,
     baseline_key,
     confirm_published,
     failure_outcome,

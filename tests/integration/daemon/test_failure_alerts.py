@@ -14,9 +14,11 @@ from rotator.daemon.alert_dispatcher import AlertDispatcher
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from tests.support.clock import FIXED_DATE
+from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.engine.harness import EngineHarness
 from tests.support.notifications import configure_lists
 from tests.support.samples.builders import FAILURE, HOUR, NOW, target
+from tests.support.stand import eventually
 
 
 @pytest.fixture
@@ -80,6 +82,26 @@ def test_the_providers_words_cannot_become_a_mention_a_link_or_a_command(
     assert "everyone" in line
     for markup in ("@everyone", "<!here>", "](", "://", "evil.example", "`curl"):
         assert markup not in line
+
+
+def test_a_rotation_on_a_signal_does_not_restart_the_hour(stand, run_after):
+    stuck = stand.served("shop")
+    stand.call("rotate", "shop")
+    fault = Fault(kind=FaultKind.ERROR, method="PATCH", path=f"*/{stuck}", count=None, status=400)
+    stand.sandbox.faults.add(fault)
+    assert run_after(48) == 1
+    served = stand.served("shop")
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        first = daemon.state.registry.report("shop").failure
+
+        def find_next_failure():
+            report = daemon.state.registry.report("shop")
+            return report.ledger.served.hash != served and report.failure
+
+        stand.times.advance(timedelta(seconds=10))
+        daemon.rotate_all()
+        assert eventually(find_next_failure, "the disable has failed again").since == first.since
 
 
 @pytest.mark.parametrize("count", [5, 6, 25])

@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from rotator.core.ledger.edits import ClearPendingDisable
 from rotator.core.ledger.model import FailureRecord
-from rotator.core.model.actions import DeliverKey
+from rotator.core.model.actions import DeliverKey, UpdateLedger
 from rotator.core.model.cleared_failure import find_cleared_failure, find_previous_failure
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
@@ -127,3 +128,11 @@ def test_a_successful_delivery_ends_only_the_failure_that_it_clears():
     delivery = DeliverKey(A)
     assert find_cleared_failure(snapshot(ledger(failure=failure)), delivery, ledger()) is None
     assert find_cleared_failure(snapshot(cleared_failure=failure), delivery, ledger()) == failure
+
+
+def test_a_failure_that_is_still_on_record_does_not_count_as_cleared():
+    failing = ledger(failure=record("openrouter: create key: HTTP 500"))
+    assert (
+        find_cleared_failure(snapshot(failing), UpdateLedger(ClearPendingDisable()), failing)
+        is None
+    )

@@ -12,6 +12,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
 from rotator.engine.observation.observe import observe
+from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.engine.harness import CLAIM_TIMEOUT, operation
 from tests.support.fakes.faults import Kind
@@ -113,7 +114,7 @@ def break_removal_of_new_keys(harness, call, kind):
     harness.account.make = make_stuck_key
 
 
-@pytest.mark.parametrize("kind", [Kind.ERROR, Kind.LIMITED, Kind.NO_EFFECT_LOST])
+@pytest.mark.parametrize("kind", [Kind.ERROR, Kind.LIMITED, Kind.NO_EFFECT_LOST, Kind.FORBIDDEN])
 @pytest.mark.parametrize(
     "call", ["none", "openrouter.get", "openrouter.disable", "openrouter.delete"]
 )
@@ -135,9 +136,38 @@ def test_rotate_outlasts_an_outage_that_also_prevents_the_removal(harness):
     assert created > 1
 
 
+def test_rotate_stops_with_both_causes_if_only_the_removal_is_hopeless(harness):
+    harness.fail("openrouter.whoami")
+    harness.fail("openrouter.disable", kind=Kind.FORBIDDEN)
+    outcome, created = rotate(harness)
+    assert (outcome.verdict, outcome.reason, created) == (ResultCode.FAILED, Reason.REFUSED, 1)
+    assert outcome.detail.startswith("openrouter: disable: refused")
+    assert outcome.detail.endswith("openrouter: whoami: not now")
+
+
 def test_an_emergency_keeps_trying(harness):
     harness.exempt_keys.add(harness.served_hash())
     harness.fail(PUBLISH, kind=Kind.FORBIDDEN)
     break_removal_of_new_keys(harness, "openrouter.disable", Kind.ERROR)
     report = harness.run(request=OperatorRequest(compromised=True))
     assert report.failure.reason is Reason.UNAVAILABLE  # which, unlike `REFUSED`, is retried
+
+
+def test_a_scheduled_rotation_reports_the_failure_that_the_ledger_has(harness):
+    harness.fail(PUBLISH, kind=Kind.FORBIDDEN)
+    break_removal_of_new_keys(harness, "openrouter.disable", Kind.ERROR)
+    harness.clock.advance(timedelta(days=91))
+    assert harness.run().failure == harness.ledger().failure
+    assert harness.ledger().failure.reason is Reason.UNAVAILABLE
+
+
+def test_a_retired_keys_success_after_the_abandonment_leaves_no_failure_to_report(harness):
+    (old,) = harness.add_old_keys(1)
+    harness.exempt_keys.add(old)
+    harness.fail("openrouter.disable", old)
+    harness.command(retire_keys, old)
+    harness.failing.clear()
+    harness.fail(PUBLISH, kind=Kind.FORBIDDEN)
+    report = harness.run(request=OperatorRequest())
+    assert not harness.list_working([old])
+    assert report.failure is None
