@@ -172,7 +172,7 @@ def print_notes(
         if status.failure is not None:
             sentences.append(f"failing {format_failure(status, status.failure, now)}")
         if row.empty_location:
-            advice = ". If that is a mistake, correct the target's `secret` or `field`"
+            advice = ". If that is a mistake, correct `secret` or `field` in the configuration"
             sentences.append(row.empty_location + (advice if row.leaves_key_behind else ""))
         if row.next_attachments:
             sentences.append(

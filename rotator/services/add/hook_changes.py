@@ -59,7 +59,7 @@ def replace_hooks(
     requested: Sequence[ShellHook], tables: Mapping[int, HookTable], earlier: Sequence[int]
 ) -> tuple[tuple[HookChange, ...], tuple[HookRemoval, ...]]:
     """Return the table that each requested hook gets, and the `earlier` hooks that are left over."""
-    # A command keeps its table, in which the operator may have changed the timeout.
+    # Unless the order changes, a command keeps its table, which may have an edited timeout.
     repeated = [
         next((index for index in (*earlier, *tables) if _runs(tables[index], hook)), None)
         for hook in requested

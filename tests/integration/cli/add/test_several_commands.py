@@ -82,6 +82,7 @@ def test_repeating_add_replaces_the_whole_list(user, before, after):
     assert [command for command in (A, B, C) if f"instead of: {command}" in output] == [
         command for command in before if command not in after
     ]
+    assert output.count("no longer runs") == max(0, len(before) - len(after))
     assert "Also runs" not in output
     assert "Nothing was changed" in restart(user, *after)
 

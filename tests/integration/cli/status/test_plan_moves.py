@@ -55,7 +55,7 @@ def test_check_counts_a_mistyped_target_as_working_only_after_the_advised_correc
     output = run(stand, "check")
     assert "one target with a working key" in output
     assert LEFT_BEHIND in output
-    assert "correct the target's `secret` or `field`" in run(stand, "plan")
+    assert "correct `secret` or `field` in the configuration" in run(stand, "plan")
 
     stand.path.write_text(correct)
     assert "2 targets with a working key" in run(stand, "check")
@@ -93,7 +93,7 @@ def test_a_new_target_leaves_no_key_behind(stand):
     output = run(stand, "plan")
     assert "search: the secret secret/apps/search does not exist yet" in output
     assert "no longer rotated" not in output
-    assert "correct the target's" not in output
+    assert "correct `secret`" not in output
 
 
 def test_a_typo_in_a_group_s_secret_shows_its_customers_first_keys(stand):
