@@ -91,9 +91,14 @@ class OpenRouterProbe:
             read(self._issuer)
         except ServiceError as error:
             is_rejection = isinstance(error, RejectedError)
+            # As a whole, a long route looks like an identifier. But one of its segments can be one.
+            operation = "/".join(
+                _IDENTIFIER_PATTERN.sub(MASK, segment) for segment in error.operation.split("/")
+            )
+            summary = f"{operation}: {_IDENTIFIER_PATTERN.sub(MASK, error.detail)}"
             return ProbeResponse(
                 error.status,
-                _mask_identifiers(f"{error.operation}: {error.detail}", self._management_key),
+                sanitize_message(summary, self._management_key.reveal()),
                 {} if is_rejection else None,
                 documented_error=is_rejection,
                 retry_after=error.retry_after,

@@ -345,6 +345,20 @@ def test_a_read_that_rotator_cannot_use_fails_its_check(stand: Stand, status: in
     assert (checks_with(report, "fail"), report["complete"]) == (set(READ_CHECKS), True)
 
 
+@pytest.mark.organization
+def test_a_failed_read_names_its_route_but_no_identifier(stand: Stand) -> None:
+    credential = stand.sandbox.account.add_list("/byok", add_key(stand))
+    reject(stand, "GET", "/byok/*", 400)
+    body = json.dumps({"error": {"code": 403, "message": f"No access to {credential}"}})
+    path = "/api/v1/guardrails/policies/budget"
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path=path, status=403, body=body))
+    report = json.dumps(selftest(stand, code=1))
+    assert "list budget policies (GET /guardrails/policies/budget)" in report
+    assert "No access to ***" in report
+    assert "(GET /byok/***)" in report
+    assert credential not in report
+
+
 @pytest.mark.table
 @pytest.mark.parametrize("in_use", [False, True])
 def test_unreadable_policies_and_rejected_tags_fail_only_if_keys_have_them(
