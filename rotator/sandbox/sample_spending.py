@@ -6,6 +6,7 @@ spending, idle keys, and keys that are older than 90 days.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,6 +14,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from rotator.sandbox.openrouter import OpenRouterAccount
+from rotator.sandbox.openrouter.records import RequestCounts
 
 RUNAWAY_KEY = "nightly-evals"
 RUNAWAY_MODEL = "anthropic/claude-opus-4.1"
@@ -24,6 +26,15 @@ _EXHAUSTED_KEY = "support-bot"
 _BYOK_KEY = "search-indexer"
 _WEEKEND_FACTOR = 0.55
 _DAYS = 31
+_PROMPT_TOKENS = 1850
+_COMPLETION_TOKENS = 420
+_USD_PER_REQUEST = {
+    RUNAWAY_MODEL: 0.06,
+    "anthropic/claude-sonnet-4.5": 0.012,
+    "openai/gpt-5": 0.0065,
+}
+"""The rough cost of a request with that many tokens, for the expensive models."""
+_CHEAP_USD_PER_REQUEST = 0.0012
 
 
 class _SampleKey(NamedTuple):
@@ -67,8 +78,9 @@ def add_sample_spending(account: OpenRouterAccount, management_key: str) -> None
         for age in range(_DAYS, -1, -1) if sample.daily_usd else ():
             usd = round(_compute_usual_cost(sample, now, age) * rng.uniform(0.8, 1.2), 4)
             byok = usd / 4 if sample.name == _BYOK_KEY else 0.0
+            counts = _estimate_counts(sample.model, usd + byok)
             with _backdated(account, now - timedelta(days=age)):
-                account.spend(hash_, usd, byok=byok, model=sample.model)
+                account.spend(hash_, usd, byok=byok, model=sample.model, counts=counts)
         if sample.name == _EXHAUSTED_KEY:
             spent = account.get_key(authorization, hash_)["data"]["usage_monthly"]
             account.update_key(authorization, hash_, {"limit": int(spent) or spent})
@@ -81,6 +93,12 @@ def _compute_usual_cost(sample: _SampleKey, now: datetime, age: int) -> float:
         return _RUNAWAY_DAILY_USD * share_of_day
     is_weekend = (now - timedelta(days=age)).weekday() >= 5
     return sample.daily_usd * share_of_day * (_WEEKEND_FACTOR if is_weekend else 1.0)
+
+
+def _estimate_counts(model: str, usd: float) -> RequestCounts:
+    """Return the requests and tokens that an amount buys from a model."""
+    requests = math.ceil(usd / _USD_PER_REQUEST.get(model, _CHEAP_USD_PER_REQUEST))
+    return RequestCounts(requests, requests * _PROMPT_TOKENS, requests * _COMPLETION_TOKENS)
 
 
 @contextmanager

@@ -56,8 +56,9 @@ class ActivityEndpoints(AccountState):
 
 def _render(day: date, model: str, usage: ModelUsage) -> Iterator[dict[str, Any]]:
     """Yield a row for each of up to two providers, because live responses repeat day and model."""
-    half = usage.requests // 2
-    for provider, requests in (("Sandbox", usage.requests - half), ("Sandbox Fallback", half)):
+    counts = usage.counts
+    half = counts.requests // 2
+    for provider, requests in (("Sandbox", counts.requests - half), ("Sandbox Fallback", half)):
         if requests:
             yield {
                 "date": f"{day} 00:00:00",  # Seen live: steipete/CodexBar#3184.
@@ -65,11 +66,11 @@ def _render(day: date, model: str, usage: ModelUsage) -> Iterator[dict[str, Any]
                 "model_permaslug": model,
                 "endpoint_id": str(uuid.uuid5(uuid.NAMESPACE_URL, f"{provider}/{model}")),
                 "provider_name": provider,
-                "usage": usage.usd * requests / usage.requests,
-                "byok_usage_inference": usage.byok * requests / usage.requests,
+                "usage": usage.usd * requests / counts.requests,
+                "byok_usage_inference": usage.byok * requests / counts.requests,
                 "requests": requests,
-                "prompt_tokens": requests,
-                "completion_tokens": requests,
+                "prompt_tokens": counts.prompt_tokens * requests // counts.requests,
+                "completion_tokens": counts.completion_tokens * requests // counts.requests,
                 "reasoning_tokens": 0,
                 "cached_tokens": 0,
             }

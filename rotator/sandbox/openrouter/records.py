@@ -73,17 +73,34 @@ class Policy:
 
 
 @dataclass(frozen=True, slots=True)
+class RequestCounts:
+    """A number of requests, and the tokens of all of them."""
+
+    requests: int = 0
+    prompt_tokens: int = 0
+    completion_tokens: int = 0
+
+    def __add__(self, other: RequestCounts) -> RequestCounts:
+        return RequestCounts(
+            self.requests + other.requests,
+            self.prompt_tokens + other.prompt_tokens,
+            self.completion_tokens + other.completion_tokens,
+        )
+
+
+ONE_REQUEST = RequestCounts(1, 1, 1)
+
+
+@dataclass(frozen=True, slots=True)
 class ModelUsage:
     """The requests to one model, and their cost in credits (`usd`) and through BYOK."""
 
     usd: float = 0.0
     byok: float = 0.0
-    requests: int = 0
+    counts: RequestCounts = RequestCounts()
 
     def __add__(self, other: ModelUsage) -> ModelUsage:
-        return ModelUsage(
-            self.usd + other.usd, self.byok + other.byok, self.requests + other.requests
-        )
+        return ModelUsage(self.usd + other.usd, self.byok + other.byok, self.counts + other.counts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +192,7 @@ class Key:
         model: str = DEFAULT_MODEL,
         *,
         shown_at: datetime | None = None,
+        counts: RequestCounts = ONE_REQUEST,
     ) -> None:
         """Add credit spending (`usd`) and BYOK spending, both in USD, to the UTC day of `now`."""
         day = window_start("daily", now)
@@ -184,7 +202,7 @@ class Key:
         else:
             self.lagging_charges.append(_LaggingCharge(day, shown_at, usd, byok))
         usage = self.model_usage.get((day.date(), model), ModelUsage())
-        self.model_usage[day.date(), model] = usage + ModelUsage(usd, byok, requests=1)
+        self.model_usage[day.date(), model] = usage + ModelUsage(usd, byok, counts)
 
     def usage(self, reset: Reset | None, now: datetime) -> tuple[float, float]:
         """Return the credit spending and the BYOK spending in the current window.

@@ -8,9 +8,11 @@ from typing import Any, get_args
 from rotator.sandbox.openrouter.errors import ApiError
 from rotator.sandbox.openrouter.records import (
     DEFAULT_MODEL,
+    ONE_REQUEST,
     Budget,
     BudgetScope,
     Key,
+    RequestCounts,
     find_effective_budget,
 )
 from rotator.sandbox.openrouter.state import AccountState
@@ -28,14 +30,20 @@ _BUDGET_ERRORS = {
 
 class SpendingEndpoints(AccountState):
     def spend(
-        self, hash_: str, usd: float, *, byok: float = 0.0, model: str = DEFAULT_MODEL
+        self,
+        hash_: str,
+        usd: float,
+        *,
+        byok: float = 0.0,
+        model: str = DEFAULT_MODEL,
+        counts: RequestCounts = ONE_REQUEST,
     ) -> None:
         """Record spending and a use of a key, without a request.
 
         `usd` is charged to the account's credits, and `byok` is the BYOK spending in USD.
         """
         with self._lock:
-            self._charge(self._keys[hash_], usd, byok, model)
+            self._charge(self._keys[hash_], usd, byok, model, counts)
             self._record_use(self._keys[hash_])
 
     def add_delayed_spending(self, hash_: str, usd: float) -> None:
@@ -110,10 +118,12 @@ class SpendingEndpoints(AccountState):
                 "usage": {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2},
             }
 
-    def _charge(self, key: Key, usd: float, byok: float, model: str) -> None:
+    def _charge(
+        self, key: Key, usd: float, byok: float, model: str, counts: RequestCounts = ONE_REQUEST
+    ) -> None:
         """Record a request's cost, which a deviation may hide for a while."""
         shown_at = self._delay_end(self.deviations.spending_lag_seconds)
-        key.spend(usd, byok, self.now(), model, shown_at=shown_at)
+        key.spend(usd, byok, self.now(), model, shown_at=shown_at, counts=counts)
 
     def _record_use(self, key: Key) -> None:
         """Update a key's `last_used_at`, unless a deviation freezes or delays the update."""
