@@ -9,13 +9,17 @@ from __future__ import annotations
 
 import argparse
 import compileall
+import json
 import signal
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from statistics import median
 from typing import Any, TypeVar
@@ -30,26 +34,57 @@ from bench.daemon import (
     median_duration,
 )
 from bench.rotate import time_command
-from bench.servers import start_servers
-from bench.start import unreachable_servers
+from bench.servers import Servers, start_servers
 from tests.compatibility.history import COMMITS, PREVIOUS, unpack
 from tests.support.paths import ROOT
 
 MAX_RATIO = 1.1
-# A start is so short that shared cores change its CPU time by up to half. With medians of five,
-# a release exceeds the limit against itself in about one comparison in ten.
+# A start is so short that shared cores change its CPU time by up to half, so it needs many pairs.
 STARTUP_RUNS = 41
 ROTATION_RUNS = 5
 STARTUP_COMMANDS = (("--help",), ("status",), ("rotate", "app"), ("run", "--once"))
+REJECTION = "rejected by the benchmark"
 
 Sample = TypeVar("Sample")
 Timer = Callable[[], float]
 """Runs a command of one version, and returns its CPU time in seconds."""
 
 
+class RejectingHandler(BaseHTTPRequestHandler):
+    """Responds like a Vault that rejects the request, with a status that rotator never retries."""
+
+    def do_GET(self) -> None:
+        body = json.dumps({"errors": [REJECTION]}).encode()
+        self.send_response(HTTPStatus.BAD_REQUEST)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_: Any) -> None:
+        """Keep the requests out of the table of results."""
+
+
+@contextmanager
+def start_rejecting_server() -> Iterator[Servers]:
+    """Yield addresses that reject requests, so that a command ends at its first response.
+
+    A closed port would not do, because `run --once` waits ten seconds for a late network.
+    """
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        HTTPServer(("127.0.0.1", 0), RejectingHandler) as server,
+    ):
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}"
+        try:
+            yield Servers(Path(folder), url, "none", url, "none")
+        finally:
+            server.shutdown()
+
+
 def time_startup(source: Path, command: list[str], environment: dict[str, str]) -> float:
     """Return the CPU time that a command needs to print its help, or to fail its first request."""
-    expected = "Usage:" if "--help" in command else "connection refused"
+    expected = "Usage:" if "--help" in command else REJECTION
     with tempfile.TemporaryFile("w+") as output:
         options = {"cwd": source, "env": environment, "stdout": output, "stderr": output}
         _, seconds = time_command(command, check=False, **options)
@@ -77,15 +112,20 @@ def run_in_turns(timers: Sequence[Callable[[], Sample]], runs: int) -> list[list
     return list(samples.values())
 
 
-def print_ratio(label: str, before: float, after: float) -> bool:
-    """Print both versions' CPU times, and return whether their ratio is within the limit."""
-    print(f"{label:28}{before:10.2f}{after:10.2f}{after / before:8.2f}", flush=True)
-    return after / before <= MAX_RATIO
+def print_ratio(label: str, before: Sequence[float], after: Sequence[float]) -> bool:
+    """Print the median CPU times and the median ratio, and return whether it is within the limit.
+
+    The two runs of a turn meet nearly the same load, which cancels out in their ratio. Each
+    version's own median can instead come from a different phase of the load.
+    """
+    ratio = median(new / old for old, new in zip(before, after, strict=True))
+    print(f"{label:28}{median(before):10.2f}{median(after):10.2f}{ratio:8.2f}", flush=True)
+    return ratio <= MAX_RATIO
 
 
 def compare(label: str, baseline: Timer, current: Timer, runs: int) -> bool:
-    """Run both versions in turns, print their medians, and return whether the ratio is in limit."""
-    before, after = map(median, run_in_turns((baseline, current), runs))
+    """Run both versions in turns, print the result, and return whether the ratio is in limit."""
+    before, after = run_in_turns((baseline, current), runs)
     return print_ratio(label, before, after)
 
 
@@ -109,7 +149,7 @@ def open_source(release: str | None) -> Iterator[Path]:
 def compare_startup(sources: list[Path], runs: int) -> bool:
     """Compare each of `STARTUP_COMMANDS`, and return whether all are within the limit."""
     results = []
-    with unreachable_servers() as services:
+    with start_rejecting_server() as services:
         command = services.configure(["app"])
         for arguments in STARTUP_COMMANDS:
             baseline, current = (
@@ -131,8 +171,10 @@ def compare_daemon(sources: list[Path], target_count: int, runs: int) -> bool:
             timer = partial(measure_startup, services, [*services.configure(names), "run"], source)
             timer()  # The first start creates the installation.
             timers.append(timer)
-        imports, before, after = map(median_duration, run_in_turns(timers, runs))
-    is_within_limit = print_ratio(f"daemon ready, {target_count} targets", before.cpu, after.cpu)
+        samples = run_in_turns(timers, runs)
+    cpu_before, cpu_after = ([start.cpu for start in starts] for starts in samples[1:])
+    is_within_limit = print_ratio(f"daemon ready, {target_count} targets", cpu_before, cpu_after)
+    imports, before, after = map(median_duration, samples)
     print(
         f"{'  times imports, CPU':28}{before.cpu / imports.cpu:10.2f}{after.cpu / imports.cpu:10.2f}"
         f"{'':8}  imports: {imports.cpu:.2f} s\n"
@@ -183,7 +225,7 @@ def main() -> None:
         sources = [prepare_source(unpack(arguments.baseline, Path(folder))), prepare_source(ROOT)]
         print(
             f"\nCPU seconds, medians of {startup_runs} starts and of {rotation_runs} runs of "
-            f"`rotate --all`; limit of the ratio: {MAX_RATIO}"
+            f"`rotate --all`.\nThe ratio is the median of each turn's ratio; limit: {MAX_RATIO}"
         )
         print(f"{'':28}{arguments.baseline:>10}{'current':>10}{'ratio':>8}", flush=True)
         if arguments.only in {None, "startup"}:
