@@ -24,7 +24,10 @@ LONG_GRACE = 'every = "30d"\ngrace = "1d"'
 
 STAGE_POLICIES = {
     "in-drain": 'grace = "10ms"\ndrain = { quiet_for = "1d", deadline = "2d" }',
-    "blocked": 'grace = "10ms"\ndrain = { quiet_for = "10ms", deadline = "10ms" }',
+    # The daemon looks up a blocked key again after half of `quiet_for`. If a lookup took longer
+    # than that, the next one would always be due, and the daemon would loop. The deadline, which
+    # cannot be shorter, passes while the scenario waits for the quarantine.
+    "blocked": 'grace = "10ms"\ndrain = { quiet_for = "6s", deadline = "6s" }',
     # A lookup justifies a removal for half of the grace period. On a busy machine, that must be
     # more than one second.
     "in-quarantine": 'grace = "8s"\ndrain = { quiet_for = "1s", deadline = "1d" }\nquarantine = "1d"',
