@@ -5,16 +5,22 @@
 
 from __future__ import annotations
 
+import json
 import re
 import signal
+import threading
 from collections.abc import Callable
+from functools import partial
+from typing import Any
 
 import pytest
 
 from rotator.sandbox.consumers import ConsumerFleet
+from tests.support.network.proxy import Forward, Proxy, Request, Response, digest
 from tests.support.processes.harness import (
     Installation,
     RotatorProcess,
+    SandboxProcess,
     eventually,
     verify_audit_files,
 )
@@ -85,6 +91,27 @@ def wait_for_rotation(installation: Installation) -> None:
     )
 
 
+def read_events(installation: Installation) -> list[dict[str, Any]]:
+    """Return the audit events, without a last line that a process is still writing."""
+    return [json.loads(line) for line in installation.audit.read_text().split("\n")[:-1]]
+
+
+def list_writes(installation: Installation, operation: str, start: int) -> list[tuple[str, str]]:
+    """Return the event and result of an operation's writes to Vault, from audit event `start` on."""
+    events = [
+        event
+        for event in read_events(installation)[start:]
+        if event["event"] in ("ledger.change", "secret.publish")
+        and event["op"].startswith(f"{operation}/")
+    ]
+    started = {event["op"] for event in events if event["phase"] == "intent"}
+    return [
+        (event["event"], event["result"])
+        for event in events
+        if event["phase"] == "outcome" and event["op"] in started
+    ]
+
+
 @pytest.mark.full
 def test_three_daemons_share_the_work_and_continue_when_one_is_killed(
     make_installation: Callable[..., Installation],
@@ -106,20 +133,52 @@ def test_three_daemons_share_the_work_and_continue_when_one_is_killed(
 
 
 def test_a_daemon_that_was_paused_until_its_claims_expired_does_no_harm_when_resumed(
-    make_installation: Callable[..., Installation],
+    make_installation: Callable[..., Installation], sandbox: SandboxProcess
 ) -> None:
-    installation = make_installation(policy=POLICY, daemon=DAEMON, targets=TARGETS, timeout=TIMEOUT)
-    running = [installation.start("run"), installation.start("run")]
-    eventually(lambda: all(installation.served(target).hash for target in TARGETS), "first keys")
-    watcher = OrphanWatcher(installation)
-    with consumers_of(installation) as fleet:
-        pause(running[0].process, installation.audit)
-        for _ in range(2):  # the second rotation outlasts any claim of the paused daemon
-            wait_for_rotation(installation)
-        running[0].process.send_signal(signal.SIGCONT)
-        wait_for_rotation(installation)
-        watcher.sample()
-        assert_clean_end(installation, running)
-        watcher.sample()
+    """The daemon is paused at the last call before it would publish its new key."""
+    with Proxy(sandbox.url) as proxy:
+        installation = make_installation(
+            openrouter=proxy.url,
+            policy=POLICY | {"every": '"1h"'},
+            daemon={"claim_timeout": '"12s"'},
+            timeout="3s",
+        )
+        paused = installation.start("run")
+        eventually(lambda: installation.is_idle("billing"), "a first key")
+        known_keys = {installation.served("billing").hash, digest(sandbox.management_key)}
+        pausing = threading.Lock()
+        is_paused = threading.Event()
+
+        def pause_at_verification(request: Request, forward: Forward) -> Response:
+            response = forward()
+            if digest(request.bearer or "") not in known_keys:
+                with pausing:  # On a busy machine, a retry must not overtake the pause.
+                    if not is_paused.is_set():
+                        pause(paused.process, installation.audit)
+                        is_paused.set()
+            return response
+
+        proxy.meddle = pause_at_verification
+        watcher = OrphanWatcher(installation)
+        with consumers_of(installation) as fleet:
+            paused.process.send_signal(signal.SIGUSR1)
+            eventually(is_paused.is_set, "the pause")
+            claim = (installation.ledger("billing") or {})["claim"]
+            assert claim is not None
+            other = installation.start("run")
+            rotation = installation.run("rotate", "billing", "--timeout", "3m")
+            assert rotation.code == 0, rotation
+            served = installation.served("billing")
+            assert served.hash not in known_keys
+
+            event_count = len(read_events(installation))
+            late_writes = partial(list_writes, installation, claim["op"], event_count)
+            paused.process.send_signal(signal.SIGCONT)
+            eventually(late_writes, "the resumed daemon's first write")
+            watcher.sample()
+            assert_clean_end(installation, [paused, other])
+            watcher.sample()
+    assert set(late_writes()) == {("ledger.change", "refused")}
+    assert installation.served("billing") == served
     assert watcher.orphans == []
     assert fleet.report().failures == ()
