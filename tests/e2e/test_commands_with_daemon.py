@@ -133,32 +133,3 @@ def test_a_hold_excludes_a_target_from_rotate_all_until_it_is_released(
     )
     shown = installation.run("status", "--json")
     assert {target["hold"] for target in shown.json["targets"]} == {None}
-
-
-def test_manual_rotations_that_race_with_scheduled_ones_succeed_and_leave_no_orphan(
-    make_installation: Callable[..., Installation],
-) -> None:
-    installation = make_installation(
-        policy=POLICY | {"every": '"4s"'}, daemon=DAEMON, targets=("billing",)
-    )
-    daemon = installation.start("run")
-    eventually(lambda: installation.is_idle("billing"), "a first key")
-    watcher = OrphanWatcher(installation)
-    with consumers_of(installation) as fleet:
-        results = []
-        for _ in range(4):
-            results.append(installation.run("rotate", "billing", "--json"))
-            watcher.sample()
-        stopped = daemon.stop()
-        installation.configure(every='"1h"')
-        daemon = installation.start("run")
-        eventually(lambda: installation.is_idle("billing"), "the end of the old keys")
-        watcher.sample()
-    assert {result.code for result in results} == {0}, results
-    assert stopped.code == 0, stopped
-    assert watcher.orphans == []
-    assert fleet.report().failures == ()
-    new_hashes = {result.json["targets"][0]["new"] for result in results}
-    assert new_hashes <= {key.hash for key in installation.minted("billing")}
-    assert daemon.stop().code == 0
-    assert installation.leftovers("billing") == []

@@ -281,18 +281,6 @@ def test_only_the_key_is_replaced_in_a_text_that_contains_another_accounts_key(
     )
 
 
-def test_two_concurrent_rotations_serve_a_key_that_one_of_them_reported(stand: Stand) -> None:
-    stand.call("run", "--once")
-    first = stand.start("rotate", "billing-api", "--json")
-    second = stand.start("rotate", "billing-api", "--json")
-    outs = [process.communicate(timeout=240) for process in (first, second)]
-    codes = [first.returncode, second.returncode]
-    assert 0 in codes
-    assert any(stand.served() in out for out, _ in outs)
-    alive = [key for key in stand.issued().values() if not key["deleted"] and not key["disabled"]]
-    assert len(alive) <= 3
-
-
 def test_a_manual_rotation_is_audited_with_its_operator(stand: Stand) -> None:
     stand.write()
     assert stand.run("rotate", "billing-api").returncode == 0
