@@ -19,6 +19,7 @@ import httpx
 import hvac
 import pytest
 
+from rotator.daemon.controller.target_registry import SettingsState
 from rotator.daemon.loop import Daemon
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.daemon.harness import running
@@ -330,18 +331,23 @@ def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupt
                 case "restored":
                     kv.create_or_update_secret(members, first)
             version = kv.read_secret_metadata(members)["data"]["current_version"]
-            eventually(partial(has_synced, daemon, version), f"the daemon saw it {step}")
+            is_applied = partial(has_applied, daemon, version, live=step != "deleted")
+            eventually(is_applied, f"the daemon has applied the list that was {step}", 60)
+            eventually(lambda: working() == 51, f"all keys work after the list was {step}")
             result = stand.call("status")
             assert result.exit_code in (1, 3), step  # 1 if a busy machine had to retry a first key
             assert path in result.stdout, step
             assert len(daemon.state.registry.targets()) == 51, step
     assert working() == 51
+    assert not {"key.disable", "key.delete"} & {event["event"] for event in stand.events()}
     admin.adapter.close()
 
 
-def has_synced(daemon: Daemon, version: int) -> bool:
-    """Return whether the daemon has synced the given version of the customer list."""
-    return all(
-        customer_list.version == version
-        for customer_list in daemon._runtime.customers.customer_lists()
+def has_applied(daemon: Daemon, version: int, *, live: bool) -> bool:
+    """Return whether the daemon has synced a version of the list, and applied its changes."""
+    registry = daemon.state.registry
+    synced = {(listed.version, listed.live) for listed in daemon.state.customer_lists}
+    return synced == {(version, live)} and all(
+        registry.get_settings_state(target.name) is not SettingsState.CHANGED
+        for target in registry.targets()
     )

@@ -57,12 +57,18 @@ def test_the_daemon_creates_first_keys_rotates_them_and_deletes_old_keys(stand: 
 
 
 @pytest.mark.slow
-def test_an_idle_daemon_makes_no_calls_between_resyncs(stand: Stand) -> None:
-    stand.write([f"t{number}" for number in range(10)], policy=CALM)
-    with running(stand) as daemon:
-        wait_until_reconciled(daemon, *(f"t{number}" for number in range(10)))
+def test_an_idle_daemon_reads_no_secret_ledger_or_key_between_polls(stand: Stand) -> None:
+    stand.write(["a", "b"], policy=CALM, daemon='resync = "1h"\nwatch = "1h"')
+    with running(stand, stand.times) as daemon:
+        wait_until_reconciled(daemon, "a", "b")
         wait_until_resynced(daemon)
         eventually(lambda: silent(stand, daemon), "the work of the start is done")
+        for _ in range(10):
+            stand.times.advance(timedelta(minutes=5))
+            wait_for_heartbeats(daemon, 2)  # The first may have begun before the clock advanced.
+        assert stand.sandbox.calls.count("vault", path="*/apps/*") == 0
+        assert stand.sandbox.calls.count("vault", path="*/targets/*") == 0
+        assert stand.sandbox.calls.count("openrouter", path="*/key*") == 0
 
 
 def test_a_manually_deleted_key_is_detected_by_the_listing(stand: Stand) -> None:

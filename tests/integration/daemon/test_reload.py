@@ -23,7 +23,7 @@ from tests.support.daemon.harness import (
 )
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
-SLOW = 'every = "30d"\ngrace = "2s"\nquarantine = "10ms"\ndrain = { quiet_for = "10ms", deadline = "1d", then = "keep", evidence = "usage" }'
+SLOW = 'every = "30d"\ngrace = "10m"\nquarantine = "10ms"\ndrain = { quiet_for = "10ms", deadline = "1d", then = "keep", evidence = "usage" }'
 
 
 def reloads(stand: Stand) -> list[dict[str, object]]:
@@ -57,7 +57,7 @@ def test_an_added_target_gets_its_first_key_and_a_changed_policy_is_followed(sta
 @pytest.mark.slow
 def test_a_removed_target_keeps_its_key_and_its_old_keys_are_retired(stand: Stand) -> None:
     stand.write(["a", "b"], policy=SLOW)
-    with running(stand) as daemon:
+    with running(stand, stand.times) as daemon:
         wait_until_resynced(daemon)
         old = stand.served("b")
         daemon.rotate_all()
@@ -68,6 +68,9 @@ def test_a_removed_target_keeps_its_key_and_its_old_keys_are_retired(stand: Stan
         stand.write(["a"], policy=SLOW)
         daemon.reload()
         assert set(daemon.state.registry.reports()) == {"a"}
+        eventually(lambda: daemon.state.registry.report("b"), "the removed target is reconciled")
+        assert stand.sandbox.account.works(old)
+        stand.times.advance(timedelta(minutes=11))  # past the grace period
         eventually(lambda: stand.issued()[old]["deleted"], "the old key of b is gone")
         assert stand.sandbox.account.works(kept)
         assert stand.served("b") == kept
