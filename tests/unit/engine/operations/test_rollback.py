@@ -688,6 +688,16 @@ def test_a_rollback_that_an_earlier_reconcile_has_published_is_confirmed():
     assert (outcome.new, outcome.detail) == (old, "")
 
 
+def test_a_key_that_another_process_has_just_published_is_confirmed_without_a_report():
+    """A rollback names the key that a concurrent rotation publishes while the rollback waits."""
+    harness = EngineHarness()
+    old, new = rotate_once(harness)
+    command = operation(harness.context, harness.targets[0])
+    outcome = confirm_published(command, None, current_ledger(harness), old, ResultCode.UNCHANGED)
+    assert (outcome.verdict, outcome.new, outcome.forecast) == (ResultCode.UNCHANGED, new, "")
+    assert outcome.until == entry_of(harness, old).since + harness.targets[0].policy.grace
+
+
 @pytest.mark.parametrize(
     ("limit", "had_key", "is_looked_up"),
     [(10.0, True, True), (None, True, False), (10.0, False, False)],

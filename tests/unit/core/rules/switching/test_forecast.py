@@ -70,8 +70,9 @@ def ending(days):
     return {"key": KeySettings(ends=NOW + days * DAY)}
 
 
-def shared(observed):
-    peer = PeerEntry(target(name="shop"), observed.ledger.retiring[0], observed.ledger.policy)
+def shared(observed, **peer_waits):
+    peer_policy = replace(observed.ledger.policy, **peer_waits)
+    peer = PeerEntry(target(name="shop"), observed.ledger.retiring[0], peer_policy)
     return replace(observed, peer_entries={B: (peer,)})
 
 
@@ -99,6 +100,10 @@ FORECASTS = {
         f"{SUBJECT} Thursday, 2026-06-11, 13:00 UTC, or before Monday, 2026-06-15, 12:00 UTC {IF}",
     ),
     "no past date if a check is overdue": (rotated(5, keys=[UNUSED], looked_at=NOW - DAY), WAITING),
+    "no past date if only another target still drains the key": (
+        shared(rotated(5, keys=[UNUSED], looked_at=NOW - DAY), quiet_for=3 * DAY),
+        f"{WAITING} {SHARED}",
+    ),
     "none if the new key has spent": (rotated(0, keys=[issued(A), issued(B)]), ""),
     "none if the old key never spent": (rotated(0, keys=[UNUSED, issued(B, usage=0.0)]), ""),
     "none if the wait ends with the grace period": (rotated(0, waits={"grace": 8 * DAY}), ""),
