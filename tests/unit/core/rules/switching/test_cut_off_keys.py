@@ -200,9 +200,11 @@ def test_an_adopted_keys_spending_suggests_a_switch_only_after_the_old_keys_use(
 # An old key whose last use was long ago.
 
 
-def is_incident(why=Reason.SUPERSEDED, *, entry=None, old=None, new=None, **changes):
+def is_incident(why=Reason.SUPERSEDED, *, entry=None, old=None, new=None, deleted=(), **changes):
     """Disable a key that was last used a day after its replacement, which was 40 days ago."""
-    stored = ledger(retiring=(retiring(B, why, since=NOW - 40 * DAY, **entry or {}),))
+    stored = ledger(
+        retiring=(retiring(B, why, since=NOW - 40 * DAY, **entry or {}),), deleted=deleted
+    )
     old_key = issued(B, **{"usage": 5.0, "last_used_at": NOW - 39 * DAY, **(old or {})})
     new_key = issued(A, **{"usage": 0.0, "last_used_at": NOW - 40 * DAY, **(new or {})})
     changes.setdefault("target", target(policy=RotationPolicy(grace=4 * DAY)))
@@ -240,3 +242,16 @@ def test_a_routine_disable_of_a_key_that_was_kept_is_an_incident_however_old_the
 )
 def test_any_other_disable_of_a_key_that_is_long_idle_is_no_incident(changes):
     assert not is_incident(**changes)
+
+
+@pytest.mark.parametrize("source", ["the ledger", "the last listing"])
+@pytest.mark.parametrize(("spent", "expected"), [(EARLIER, False), (NOTHING, True)])
+def test_a_newer_key_that_leaked_and_was_deleted_shows_the_switch_if_it_spent(
+    source, spent, expected
+):
+    reading = SpendingReading(NOW - DAY, spent, NOTHING)
+    recorded = reading if source == "the ledger" else None
+    leaked = retiring(C, Reason.COMPROMISED, since=NOW - 5 * DAY, usage=None, spending=recorded)
+    assert (
+        is_incident(deleted=(leaked,), last_spending={} if recorded else {C: reading}) is expected
+    )
