@@ -255,3 +255,11 @@ def test_a_newer_key_that_leaked_and_was_deleted_shows_the_switch_if_it_spent(
     assert (
         is_incident(deleted=(leaked,), last_spending={} if recorded else {C: reading}) is expected
     )
+
+
+@pytest.mark.parametrize(("days_idle", "expected"), [(0.5, True), (2, False)])
+def test_without_a_lookup_of_the_served_key_only_a_recent_late_use_is_an_incident(
+    days_idle, expected
+):
+    entry = retiring(B, since=NOW - 40 * DAY, usage=5.0, last_used_at=NOW - days_idle * DAY)
+    assert bool(check_cut_off(snapshot(ledger(retiring=(entry,))), entry)) is expected
