@@ -327,11 +327,14 @@ class TargetRegistry:
         elif included_request and (plan := _find_blocking_plan(report)) is not None:
             entry.request = None
             self._skipped.add(entry.target.name, plan)
-        elif not included_request and report.failure is None:
-            # The request arrived during the reconcile, so its `enqueue` may have been ignored.
+        elif not included_request:
+            # The report's wake time disregards the request, whose `enqueue` may have been ignored.
             retry_at = report.finished_at + min_delay
+            if report.failure is not None:
+                retry_at = max(retry_at, report.failure.next_try)
             entry.wake_at = min(entry.wake_at or retry_at, retry_at)
-            return
+            if report.failure is None:
+                return  # The log of skipped targets waits for this retry, but not for a backoff.
         self._skipped.mark_tried([entry.target.name])
 
     def request_rotation_of_all(self) -> list[str]:

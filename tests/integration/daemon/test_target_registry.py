@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from rotator.core.model.actions import Finding, Plan
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.model.snapshot import Snapshot
@@ -106,6 +108,16 @@ def test_a_request_stays_pending_through_a_failed_reconcile() -> None:
     assert registry.pending_requests() == {NAME: request}
 
 
+@pytest.mark.parametrize(("backoff", "delay"), [(2 * SOON, 2 * SOON), (-HOUR, SOON)])
+def test_a_request_that_a_failing_targets_reconcile_missed_waits_only_for_the_backoff(
+    backoff, delay
+):
+    registry, _ = registry_with_request()
+    failure = replace(FAILURE, next_try=NOW + backoff)
+    report = replace(idle_report(snapshot()), failure=failure)
+    assert registry.record_report(target(), report, SOON) == NOW + delay
+
+
 def test_an_unreachable_target_keeps_its_request() -> None:
     registry, request = registry_with_request()
     unseen = ReconcileReport(target(), NOW, None, None, failure=FAILURE, wake_at=FAILURE.next_try)
@@ -150,6 +162,15 @@ def test_the_line_about_skipped_targets_waits_for_a_reconcile_with_the_request(c
     for name in ("other", NAME):
         record_idle(registry, name, held)
     assert len(caplog.messages) == 1
+
+
+def test_the_line_about_skipped_targets_does_not_wait_for_a_backoff(caplog):
+    registry = TargetRegistry([target(), replace(target(), name="other")])
+    registry.request_rotation_of_all()
+    held = snapshot(ledger(hold=HELD), request=registry.pending_requests()["other"])
+    registry.record_report(target(), idle_report(snapshot(ledger(failure=FAILURE))), SOON)
+    record_idle(registry, "other", held)
+    assert caplog.messages == ["skipped the requested rotation of one target: other (`held`)"]
 
 
 def test_two_common_reasons_to_skip_share_the_ten_names(caplog) -> None:

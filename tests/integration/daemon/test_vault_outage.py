@@ -210,6 +210,29 @@ def test_the_resync_after_an_outage_does_not_repeat_a_requested_rotation(stand, 
     assert len(stand.issued()) == 2
 
 
+def test_the_resync_after_an_outage_keeps_the_retry_of_a_requested_rotation(stand, monkeypatch):
+    def resync_after_a_failed_claim(*arguments, **options):
+        stand.sandbox.faults.add(
+            Fault(kind=FaultKind.ERROR, api="vault", method="POST", path="*/targets/*", status=500)
+        )
+        daemon._reconciler.enqueue("billing-api")
+        eventually(daemon.state.registry.failures, "the claim has failed")
+        return resync(*arguments, **options)
+
+    clock = ShiftedClock()
+    with running(stand, clock) as daemon:
+        wait_until_resynced(daemon)
+        resynced_at = daemon.state.resynced_at
+        monkeypatch.setattr("rotator.daemon.account_watch.resync", resync_after_a_failed_claim)
+        daemon.state.registry.request_rotation_of_all()
+        daemon._account_watcher.resync_job.start()
+        eventually(lambda: daemon.state.resynced_at != resynced_at, "the resync is over")
+        assert daemon.state.registry.report("billing-api").ledger.failure is not None
+        clock.shift += timedelta(minutes=1)
+        wait_until_rotated(daemon)
+    assert len(stand.issued()) == 2
+
+
 def test_the_daemon_questions_the_address_only_if_a_redirect_lasts(stand, caplog):
     stand.write(daemon=WATCH_EVERY_SECOND)
     clock = ShiftedClock()
