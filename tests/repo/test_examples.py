@@ -49,7 +49,8 @@ def rotate(stand: Stand) -> str:
 
 
 def test_a_service_that_reads_vault_itself_never_fails(stand: Stand) -> None:
-    stand.write(policy=QUICK)
+    # After a lost response to a create, the claim must expire while `rotate` still retries.
+    stand.write(policy=QUICK, timeout="5s", claim_timeout="20s")
     assert stand.call("run", "--once").exit_code == 0
     vault = hvac.Client(url=stand.sandbox.vault_url, token=stand.sandbox.vault_token)
     auth = example("openrouter_key").OpenRouterKey(
