@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import timedelta
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -216,7 +217,8 @@ def test_the_resync_after_an_outage_keeps_the_retry_of_a_requested_rotation(stan
             Fault(kind=FaultKind.ERROR, api="vault", method="POST", path="*/targets/*", status=500)
         )
         daemon._reconciler.enqueue("billing-api")
-        eventually(daemon.state.registry.failures, "the claim has failed")
+        report = partial(daemon.state.registry.report, "billing-api")
+        eventually(lambda: report().ledger.failure, "the ledger has the failed claim")
         return resync(*arguments, **options)
 
     clock = ShiftedClock()
@@ -227,7 +229,6 @@ def test_the_resync_after_an_outage_keeps_the_retry_of_a_requested_rotation(stan
         daemon.state.registry.request_rotation_of_all()
         daemon._account_watcher.resync_job.start()
         eventually(lambda: daemon.state.resynced_at != resynced_at, "the resync is over")
-        assert daemon.state.registry.report("billing-api").ledger.failure is not None
         clock.shift += timedelta(minutes=1)
         wait_until_rotated(daemon)
     assert len(stand.issued()) == 2
