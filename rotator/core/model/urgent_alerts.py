@@ -1,7 +1,7 @@
 """Selects the alerts for `notify.urgent`, whose destinations get only outages.
 
 These alerts are recorded under subjects of their own, so that a page that was refused is sent again
-although the chat has accepted it. Earlier releases keep such subjects as they keep any unknown one.
+although the chat has accepted it.
 """
 
 from __future__ import annotations
