@@ -14,7 +14,7 @@ from rotator.sandbox.openrouter.app import openrouter_app
 from rotator.sandbox.openrouter.deviations import Deviations
 from rotator.sandbox.openrouter.errors import ApiError
 from rotator.sandbox.openrouter.keys import PAGE_SIZE
-from rotator.sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
+from rotator.sandbox.openrouter.policies import POLICY_ASSIGNMENTS
 from rotator.sandbox.openrouter.rate_limits import PREFIX
 from rotator.sandbox.openrouter.records import Budget, key_hash
 
@@ -22,7 +22,6 @@ __all__ = [
     "ALLOWLIST_FIELDS",
     "PAGE_SIZE",
     "POLICY_ASSIGNMENTS",
-    "POLICY_PATHS",
     "PREFIX",
     "ApiError",
     "Budget",
