@@ -72,6 +72,13 @@ def test_the_upgrade_guide_leaves_the_steps_of_each_release_to_the_changelog() -
     assert "../CHANGELOG.md" in LINK.findall(guide.partition("## Downgrade")[2])
 
 
+def test_each_release_in_the_changelog_has_upgrade_steps_first_and_then_the_way_back() -> None:
+    entries = re.findall(r"(?ms)^## \[(\S+)\](.*?)(?=^## |\Z)", prose(ROOT / "CHANGELOG.md"))
+    assert entries
+    for version, entry in entries:
+        assert re.findall(r"(?m)^### (.+)", entry)[:2] == ["Upgrade steps", "Downgrade"], version
+
+
 # --- commands ------------------------------------------------------------------------------------
 
 
@@ -154,6 +161,13 @@ def usage_error(words: tuple[str, ...]) -> str | None:
         return error.format_message()
 
 
+REMOVED_COMMANDS = {
+    DocumentedCommand("CHANGELOG.md", ("member",)),
+    DocumentedCommand("tests/README.md", ("member",)),
+}
+"""Commands that a page names only to say that they no longer exist."""
+
+
 def test_each_documented_command_line_parses() -> None:
     shown = list(documented_commands())
     assert {"README.md", "docs/operations.md", "rotator rotate --help"} <= {
@@ -162,7 +176,7 @@ def test_each_documented_command_line_parses() -> None:
     wrong = {
         example: error for example in shown if (error := usage_error(example.words)) is not None
     }
-    assert wrong == {}
+    assert wrong.keys() <= REMOVED_COMMANDS, wrong
 
 
 def test_a_wrong_command_line_is_detected() -> None:
