@@ -23,7 +23,7 @@ GUEST_LIFECYCLE = (
     (("suspend",), False),
     (("end",), False),
 )
-"""The `member` commands for each guest, in order, and whether its key works after each."""
+"""The `customer` commands for each guest, in order, and whether its key works after each."""
 
 
 class ConcurrentReleases(Killer):
@@ -100,10 +100,7 @@ class MixedReleaseOperator(Operator):
         self.problems += [
             f"{installation.folder.name} cannot read the ledger of {target['name']}"
             for target in result.json["targets"]
-            # While this version's `suspend` is unfinished, the ledger is too new for earlier
-            # releases, which leave it alone.
             if target["state"] == "unreadable"
-            and self._guests.get(target["name"], True) is not None
         ]
 
     def _retire(self) -> None:
@@ -131,7 +128,7 @@ class MixedReleaseOperator(Operator):
         if guest in self._guests:
             self._guests[guest] = None
         if (
-            self._random_host().run("member", verb, name, *options, within=COMMAND_TIMEOUT).code
+            self._random_host().run("customer", verb, name, *options, within=COMMAND_TIMEOUT).code
             == 0
         ):
             self.count["commands for customers"] += 1
@@ -155,7 +152,7 @@ class MixedReleaseOperator(Operator):
     def _end_guest(self, guest: str) -> bool:
         installation = self._testbed.installation
         ended = installation.run(
-            "member", "end", guest.removeprefix("customers/"), within=COMMAND_TIMEOUT
+            "customer", "end", guest.removeprefix("customers/"), within=COMMAND_TIMEOUT
         )
         return ended.code == 0 and all(key.deleted for key in installation.minted(guest))
 

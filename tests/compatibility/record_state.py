@@ -34,9 +34,9 @@ from tests.support.stand import Stand, eventually
 STATE = "rotator/"
 
 CUSTOMER_COMMANDS = (
-    "member add trial --limit 20 --until 2099-01-15",
-    "member add raised --limit 20",
-    "member set raised --limit 100 --until 2099-01-01",
+    "customer add trial --limit 20 --until 2099-01-15",
+    "customer add raised --limit 20",
+    "customer set raised --limit 100 --until 2099-01-01",
 )
 
 
@@ -101,7 +101,7 @@ def record_embedded_store(stand: EmbeddedStand, folder: Path) -> None:
         "run --once",
         "rotate imported",
         "rotate created --compromised",
-        "member add acme --limit 20",
+        "customer add acme --limit 20",
     ):
         program.do(command)
     shutil.copytree(stand.store / "secret", folder / "secret", dirs_exist_ok=True)

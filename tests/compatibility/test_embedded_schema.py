@@ -68,7 +68,7 @@ def test_the_store_of_each_release_opens_whole_and_can_be_rotated(embedded, rele
     for name in EMBEDDED_TARGETS:
         assert targets[name]["served"]["hash"] == embedded.served(name)
         assert len(targets[name]["retiring"]) == 1
-    assert embedded.document("member", "list")["members"][0]["limit"] == 20
+    assert embedded.document("customer", "list")["members"][0]["limit"] == 20
     use_default_workspace(embedded)
     result = embedded.call("rotate", "created")
     assert result.exit_code == 0, result.output

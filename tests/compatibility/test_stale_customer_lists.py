@@ -16,7 +16,7 @@ pytestmark = pytest.mark.full  # Later releases detect stale customer lists.
 Released = Callable[[str], Path]
 
 FIRST = {name: {"state": "active"} for name in ("acme", "beta", "gamma")}
-CHANGES = ("member suspend acme", "member end beta")
+CHANGES = ("suspend acme", "end beta")
 
 
 def disabled_customers(stand: Stand) -> set[str]:
@@ -33,13 +33,13 @@ def test_a_list_counts_as_stale_only_after_this_version_has_seen_two_changes(
     vault.write("customers", FIRST)
     earlier.do("run --once")
     for change in CHANGES:
-        earlier.do(change)
+        earlier.do(f"{earlier.customer_command} {change}")
     assert disabled_customers(stand) == {"acme", "beta"}
     vault.write("customers", FIRST)
     today.do("run --once")
     assert not disabled_customers(stand)
     for change in CHANGES:
-        today.do(change)
+        today.do(f"customer {change}")
     vault.write("customers", FIRST)
     assert "outdated copy" in today.run("run", "--once").stderr
     assert disabled_customers(stand) == {"acme", "beta"}

@@ -116,8 +116,8 @@ def test_the_command_gets_the_operator_s_name_but_not_the_vault_token(wrap) -> N
 def test_a_private_or_relative_file_reaches_the_command_and_no_copy_stays(wrap) -> None:
     cases = {
         "customer import 'my $file'": "private",
-        # Compatibility: the wrapper must recognize the alias itself.
-        "member import --group file --dry-run ./file": "private",
+        # The wrapper must recognize the alias itself.
+        "customers import --group file --dry-run ./file": "private",
         "--log-level info audit verify --ledgers /root/file": "private",
         "store restore --yes -- -file": "private",
         "store move-to-vault link": "private",

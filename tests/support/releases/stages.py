@@ -12,6 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from packaging.version import Version
+
 from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
@@ -106,6 +108,14 @@ class Program:
 
     stand: Stand
     folder: Path | None = None
+
+    @property
+    def customer_command(self) -> str:
+        """The name of the command that manages customers, which was `member` before 0.5.0."""
+        if self.folder is None:
+            return "customer"
+        release = self.folder.name.removeprefix("release-")
+        return "member" if Version(release) < Version("0.5.0") else "customer"
 
     def start(self, *arguments: str, python: str | None = None) -> Process:
         path = {} if self.folder is None else {"PYTHONPATH": str(self.folder)}
@@ -260,10 +270,11 @@ class UpgradeScenario:
         self.kill(partial(send_reload, daemon), method="POST", path=KEYS)
 
         account.set_disabled(stand.served("refused"), disabled=True)
+        customer = program.customer_command
         program.do(
             "rollback rolled-back",
             "hold on-hold --why incident",
-            *(("member suspend suspended", "member end ended") if self.customers else ()),
+            *((f"{customer} suspend suspended", f"{customer} end ended") if self.customers else ()),
         )
         secret_path = "/v1/secret/data/apps/{}"
         forbidden = Fault(

@@ -16,7 +16,7 @@ WARNING = "takes one value, so only the last one is used"
         ("hold billing-api --why a --reason b", "--why/--reason"),
         ("keys --idle 1d --idle 2d", "--idle"),
         ("customer add acme --limit 5/day --limit 9/month", "--limit"),
-        ("member add acme --limit 5/day --limit 9/month", "--limit"),
+        ("customers add acme --limit 5/day --limit 9/month", "--limit"),
     ],
 )
 def test_a_dropped_value_gets_one_warning_and_the_command_succeeds(stand, line, option):

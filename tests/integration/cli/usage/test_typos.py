@@ -35,6 +35,8 @@ def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None
         ("logs", "history"),
         ("validate", "check"),
         ("limit", "add --name NAME --limit AMOUNT"),
+        ("member", "customer"),
+        ("member add acme --limit 5", "customer"),
         ("audit show", "history"),
         ("customer create", "customer add"),
         ("keys list", "keys"),
@@ -77,7 +79,7 @@ def test_the_command_alone_fits_a_small_terminal_and_names_the_main_job() -> Non
         assert {"run", "rotate"} <= {line.split()[0] for line in common.strip().splitlines()}
 
 
-def test_a_member_subcommand_without_its_group_suggests_the_full_command(stand: Stand) -> None:
+def test_a_customer_subcommand_without_its_group_suggests_the_full_command(stand: Stand) -> None:
     result = stand.call("suspend", "acme")
     assert result.exit_code == 2
     assert "did you mean `rotator customer suspend`?" in result.stderr
