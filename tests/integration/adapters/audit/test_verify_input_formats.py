@@ -198,3 +198,19 @@ def test_consecutive_bad_lines_are_one_finding() -> None:
     report = verify(b"".join([first, b"junk\n" * 30_000, *rest]))
     assert problems(report) == [(2, "tampered")]
     assert "lines 2 to 30001" in report["problems"][0]["detail"]
+
+
+@pytest.mark.parametrize(
+    "log",
+    [
+        "-- No entries --\n",
+        "INFO rotator started\nINFO nothing is due\n",
+        "\n",
+        "x" * 200_000 + "\n",
+    ],
+    ids=["journalctl", "log", "blank", "long line"],
+)
+def test_a_recording_of_a_period_without_events_passes_with_a_warning(log: str) -> None:
+    result = run_cli("audit", "verify", "--recording", "-", stdin=log)
+    assert result.exit_code == 0, result.output
+    assert "nothing was verified" in result.stderr

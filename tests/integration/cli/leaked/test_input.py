@@ -11,6 +11,7 @@ import pytest
 from rotator.cli.commands.leaked.input_reader import MAX_INPUT_BYTES
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.leaked.harness import hashed, leaked, on_a_terminal, works
+from tests.support.embedded import EmbeddedStand
 from tests.support.stand import Stand
 
 
@@ -135,3 +136,13 @@ def test_a_key_pasted_at_the_confirmation_prompt_is_reported_as_not_searched(sta
     code, shown = on_a_terminal(stand, f"{first}\n", f"{second}\n", "y\n", words=("leaked",))
     assert (code, "was not searched for keys" in " ".join(shown.split())) == (3, True), shown
     assert not works(stand, first)
+
+
+def test_leaked_ignores_a_masked_placeholder_beside_a_key(embedded: EmbeddedStand) -> None:
+    assert embedded.call("run", "--once").exit_code == 0
+    key = embedded.value()
+    log = f"INFO loaded api_key=sk-or-v1-********\nDEBUG Authorization: Bearer {key}\n"
+    result = embedded.run("leaked", "--yes", "--json", given=log)
+    assert result.returncode == 0, result.stderr
+    assert json.loads(result.stdout)["refused"] is True
+    assert not embedded.works(key)

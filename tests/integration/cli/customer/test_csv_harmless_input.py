@@ -1,15 +1,11 @@
-"""Harmless inputs that a stricter check could reject by mistake."""
+"""Harmless columns and rows that a stricter check of an import could reject by mistake."""
 
 from __future__ import annotations
-
-import json
 
 import pytest
 
 from rotator.services.csv_import.reader import parse_customer_file
 from rotator.services.csv_import.workflow import resolve_ids
-from tests.support.command_line import run_cli
-from tests.support.embedded import EmbeddedStand
 from tests.support.scenarios.customers import GROUP
 from tests.support.stand import CALM, Stand
 
@@ -43,16 +39,6 @@ DESCRIPTIVE_COLUMNS = {
 """Titles of columns that restrict no customer, by a typical value."""
 
 
-def test_leaked_ignores_a_masked_placeholder_beside_a_key(embedded: EmbeddedStand) -> None:
-    assert embedded.call("run", "--once").exit_code == 0
-    key = embedded.value()
-    log = f"INFO loaded api_key=sk-or-v1-********\nDEBUG Authorization: Bearer {key}\n"
-    result = embedded.run("leaked", "--yes", "--json", given=log)
-    assert result.returncode == 0, result.stderr
-    assert json.loads(result.stdout)["refused"] is True
-    assert not embedded.works(key)
-
-
 @pytest.mark.parametrize("settings", [{}, {"state": "active", "limit": "5"}, {"plan": "pro"}])
 def test_a_column_about_another_subject_is_ignored_beside_any_settings(settings) -> None:
     columns = {title: cell for cell, titles in DESCRIPTIVE_COLUMNS.items() for title in titles}
@@ -66,7 +52,7 @@ def test_an_import_warns_about_a_descriptive_column_and_suspends_the_customer(st
     stand.write([], policy=CALM, more=GROUP)
     file = stand.folder / "export.csv"
     file.write_text("member,state,Company,Max Users\nbeta,suspended,Beta,20\n")
-    result = stand.call("member", "import", str(file))
+    result = stand.call("customer", "import", str(file))
     assert result.exit_code == 0, result.output
     assert 'limits: "Max Users". Add --map-column' in " ".join(result.stderr.split())
     assert stand.sandbox.vault.read("customers")["data"]["beta"]["state"] == "suspended"
@@ -86,19 +72,3 @@ def test_an_import_warns_about_a_descriptive_column_and_suspends_the_customer(st
 def test_a_customer_is_not_taken_for_a_sum_row(text: str) -> None:
     parsed = parse_customer_file(text.encode())
     assert resolve_ids(parsed, (), match_ids=False, confirmed_new_ids=()).problems == ()
-
-
-@pytest.mark.parametrize(
-    "log",
-    [
-        "-- No entries --\n",
-        "INFO rotator started\nINFO nothing is due\n",
-        "\n",
-        "x" * 200_000 + "\n",
-    ],
-    ids=["journalctl", "log", "blank", "long line"],
-)
-def test_a_recording_of_a_period_without_events_passes_with_a_warning(log: str) -> None:
-    result = run_cli("audit", "verify", "--recording", "-", stdin=log)
-    assert result.exit_code == 0, result.output
-    assert "nothing was verified" in result.stderr
