@@ -112,7 +112,6 @@ def installation(stand, released, vault_binary) -> Iterator[Installation]:
 
 
 def test_a_healthy_installation_stays_healthy_and_silent(installation, stand) -> None:
-    # Imported, because 0.7.0's `check` warns about a removed target's key that has a marker.
     secrets = installation.admin.secrets.kv.v2
     secrets.create_or_update_secret("apps/legacy", {FIELD: stand.make_key()})
     installation.set_up()

@@ -1,4 +1,4 @@
-"""0.17.0 shares the rule's records, but reports neither a spared key nor a repeated disabling."""
+"""The previous release shares the records of the rule for unmanaged keys. No alert may repeat."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def count(receiver, text):
     return sum(message["body"].count(text) for message in receiver.messages)
 
 
-def test_the_upgrade_reports_a_spared_key_once_and_leaves_it_enabled(
+def test_a_spared_key_is_reported_once_and_both_releases_leave_it_enabled(
     stand, receiver, pager, old, key
 ):
     old("keys", "enable", key)
@@ -72,7 +72,7 @@ def test_a_repeated_disabling_is_reported_once_and_either_release_can_undo_it(
     run(stand, minutes=90)
     old("run", "--once")
     run(stand)
-    # A record that 0.17.0 could not read would cause a notification about the damage.
+    # A record that the previous release could not read would cause a notification about the damage.
     assert (len(receiver.messages), count(receiver, "was disabled again")) == (1, 1)
     assert (stand.issued()[key]["disabled"], pager.messages) == (True, [])
     old("keys", "enable", key)

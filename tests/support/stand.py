@@ -171,7 +171,7 @@ class Stand:
     def least_token(self, *, sees_others: bool = False) -> str:
         """Return a Vault token with the least-privilege policy that `vault-policy` prints.
 
-        Without `sees_others`, it lacks the rules for all ledgers, as it did up to 0.7.0.
+        Without `sees_others`, it lacks the rules for all ledgers, which only a shared state needs.
         """
         policy = self.call("vault-policy").stdout
         policy = policy if sees_others else re.sub(r'.*/targets/\*".*', "", policy)

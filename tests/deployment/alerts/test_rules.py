@@ -327,7 +327,7 @@ def test_the_first_tile_says_whether_each_job_has_a_daemon_that_can_work(tmp_pat
     ready = {f"rotator_ready{{{INSTANCE}}}": "1x10"}
     sealed = {**ready, f'rotator_problems{{kind="store_unavailable",{INSTANCE}}}': "1x10"}
     cases = [
-        (ready, 1),  # 0.10.0 has no `rotator_problems`
+        (ready, 1),
         ({}, 0),
         (sealed, 0),
         ({**sealed, 'rotator_ready{job="rotator",instance="b"}': "1x10"}, 1),

@@ -60,7 +60,7 @@ class OrphanWatcher:
             hashes |= {entry["hash"] for entry in ledger["retiring"]}
             hashes |= {ledger["served"]["hash"]} if ledger["served"] else set()
             nonces |= {nonce.removeprefix("?") for nonce in ledger["abandoned"]}
-            claim = ledger.get("claim", ledger.get("pending"))  # "pending" in 0.1.0
+            claim = ledger.get("claim")
             if claim is not None:
                 nonces |= {claim["nonce"]} if claim["nonce"] else set()
                 hashes |= {claim["key"]} if claim["key"] else set()

@@ -16,7 +16,7 @@ def original(user):
     program = user.write("bin/announce", "#!/bin/sh\n")
     program.chmod(0o755)
     text = f'{user.config.read_text()}\n[[hook]]\non = "published"\ncall = ["{program}"]\n'
-    assert '"~/' not in text, "0.7.0 must be able to read what `add` writes"
+    assert '"~/' not in text, "`add` writes absolute paths"
     user.config.write_text(text)
     config = load(user.config)
     user.config.write_text(text.replace(f"{user.home}/", "~/"))

@@ -194,7 +194,7 @@ def test_a_backup_from_sqlite_replaces_a_damaged_database_which_is_kept(embedded
 @pytest.mark.parametrize(
     "script",
     [HOLD_LOCK, pytest.param(HOLD_CONNECTION, marks=pytest.mark.full)],
-    ids=["lock", "earlier release"],
+    ids=["lock", "connection without the lock"],
 )
 def test_a_restore_refuses_until_the_other_process_has_died(embedded, backup, script):
     command = [sys.executable, "-S", "-c", f"{script}print(flush=True); input()", embedded.store]

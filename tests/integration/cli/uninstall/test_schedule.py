@@ -35,7 +35,7 @@ def test_a_schedule_is_removed_even_if_there_is_no_state(embedded, machine) -> N
     assert not find_schedules(embedded.path)
 
 
-def test_without_state_an_unconfirmed_uninstall_succeeds_as_in_0_7_0(embedded, machine) -> None:
+def test_without_state_an_unconfirmed_uninstall_keeps_the_schedule(embedded, machine) -> None:
     embedded.call("service", "install", "--yes")
     result = embedded.call("uninstall")
     assert (result.exit_code, "the schedule was not removed" in result.stderr) == (0, True)
