@@ -46,8 +46,8 @@ class User:
         assert not re.search(f"{API_KEY_PATTERN.pattern}|hunter2", result.output)
         return " ".join(result.output.split())
 
-    def add(self, *arguments, **options):
-        url = self.stand.sandbox.openrouter_url
+    def add(self, *arguments, url=None, **options):
+        url = url or self.stand.sandbox.openrouter_url
         return self.run("add", "--yes", "--base-url", url, *arguments, **options)
 
     def init(self, *files):

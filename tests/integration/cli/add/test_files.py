@@ -241,7 +241,7 @@ def test_options_that_do_not_fit_together_are_refused(user, arguments, cause):
 def test_a_request_that_contradicts_the_configuration_is_refused(user):
     user.add(".env")
     other = user.write("other.env", user.create_key())
-    assert "omit --base-url" in user.refuse(other, "--base-url", "http://127.0.0.1:1")
+    assert "omit --base-url" in user.refuse(other, url="http://127.0.0.1:1")
     assert "already belongs to billing" in user.refuse(".env", "--name", "shop")
     assert "has another key" in user.refuse(other, "--name", "billing")
     assert "already configures the store" in user.refuse(other, "--config", "second.toml")

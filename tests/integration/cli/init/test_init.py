@@ -171,7 +171,10 @@ def test_without_a_terminal_it_names_each_variable_that_is_missing(newcomer: New
 def test_an_invalid_address_is_rejected_before_anything_is_sent(
     newcomer: Newcomer, address: str
 ) -> None:
-    for result in (newcomer.call(VAULT_ADDR=address), newcomer.call("--base-url", address)):
+    for result in (
+        newcomer.call(VAULT_ADDR=address),
+        newcomer.rotator("init", "--base-url", address),
+    ):
         assert result.exit_code == 2, result.exception
         assert "must be https://HOST" in " ".join(result.output.split())
     assert newcomer.sandbox.calls.last() == []

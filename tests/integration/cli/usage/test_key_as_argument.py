@@ -32,7 +32,7 @@ def list_command_lines(command, words, base_url):
     for chosen in command.params:
         if getattr(chosen, "is_flag", False) or ACCEPTING_OPTIONS & set(chosen.opts):
             continue
-        line = list(start)
+        line = list(words if "--base-url" in chosen.opts else start)
         for parameter in command.params:
             if parameter is chosen:
                 line += [KEY] if isinstance(parameter, click.Argument) else [parameter.opts[0], KEY]
