@@ -409,7 +409,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
         with_key('workspace_id = "team-a"'), 20, "target[0].key.workspace_id", "UUID",
     ),
     "a guardrail": (
-        with_key('guardrail = "strict"'), 20, "target[0].key.guardrail", "UUID",
+        with_key('guardrail = "strict"'), 20, "target[0].key.guardrail", 'or "none"',
     ),
     "a key that expires before its successor has taken over": (
         with_key('expires_in = "15d"'), 20, "target[0].key.expires_in", "longer than 15d",

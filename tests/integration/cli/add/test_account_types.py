@@ -206,12 +206,13 @@ def test_a_rejected_restriction_is_never_dropped_and_the_leak_is_stopped(user, m
 
 
 def rotate_or_explain(user, route):
-    """Check that a rotation works or that `check` fails and names the route, and then leak."""
+    """Check that a rotation works or that `check` fails and names the cause, and then leak."""
     check = user.run("check", code=None)
     user.run("rotate", "billing", "--timeout", "5s", code=None)
     is_rotated = user.keys_in(user.env) != [user.key]
     assert is_rotated == ("FAIL" not in check), check
-    assert is_rotated or f"(GET {route}): HTTP" in check
+    names_permission = route.startswith("/guardrails") and "may not read guardrail" in check
+    assert is_rotated or names_permission or f"(GET {route}): HTTP" in check
     assert "management key is rejected" not in check + leak(user)
     assert user.account.works(application_key(user)["hash"])
 

@@ -158,6 +158,7 @@ def test_a_default_budget_does_not_stop_a_management_key_without_guardrail_permi
     adopt(stand)
     account.add_policy("budget", default=True)
     account.withheld.add("/guardrails")
+    stand.path.write_text(f'{stand.path.read_text()}key.guardrail = "none"\n')
     output(stand, "rotate", "app")
 
 
@@ -199,17 +200,18 @@ def test_check_warns_of_a_log_destination_that_filters_by_key_name(stand: Stand)
     assert by_prefix not in printed
 
 
-def test_a_rotation_says_so_if_it_may_read_guardrails_but_not_policies(stand):
+def test_a_personal_accounts_rotation_says_so_if_it_may_read_guardrails_but_not_policies(stand):
     stand.sandbox.account.add_policy("model_availability", adopt(stand), allowed_models=["a/b"])
     stand.sandbox.account.withheld.add("/guardrails/policies")
     for printed in (output(stand, "rotate", "app"), output(stand, "check")):
         assert "may not read guardrail policies" in printed
-        assert "for a personal account, there is nothing to do" in printed
+        assert 'set `key.guardrail = "none"`' in printed
 
 
-@pytest.mark.parametrize("command", [("rotate", "app"), EMERGENCY])
-@pytest.mark.parametrize("status", [403, 404])
-def test_forbidden_guardrails_are_a_warning_only_for_an_adopted_key(
+@pytest.mark.parametrize(
+    ("command", "status"), [(("rotate", "app"), 404), (EMERGENCY, 403), (EMERGENCY, 404)]
+)
+def test_a_replacement_that_proceeds_without_guardrails_warns_only_of_a_missing_permission(
     stand, receiver, command, status
 ):
     adopt(stand)
@@ -221,7 +223,7 @@ def test_forbidden_guardrails_are_a_warning_only_for_an_adopted_key(
     assert ("may not read guardrails" in output(stand, *command)) is (status == 403)
     output(stand, "run", "--once")
     assert receiver.messages == []
-    assert "may not read guardrails" not in output(stand, *command)
+    assert ("may not read guardrails" in output(stand, *command)) is (status == 403)
 
 
 @pytest.mark.organization

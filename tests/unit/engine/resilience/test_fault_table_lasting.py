@@ -51,9 +51,9 @@ WORK_DESPITE_503 = {
 # Only the calls for which a denial makes a difference, and a firewall that blocks deletes.
 WORK_DESPITE_403 = {
     "openrouter.delete": "rotate disable retire leak suspend",
-    "openrouter.guardrails": ALL,
+    "openrouter.guardrails": "retire leak suspend",
     "openrouter.log_destinations": ALL,
-    "openrouter.policies": ALL,
+    "openrouter.policies": "retire leak suspend",
     "openrouter.provider_keys": ALL,
     "vault.list_ledgers": ALL,
     "vault.read": "suspend",
