@@ -131,7 +131,7 @@ def test_the_rest_of_the_guide_revokes_a_key_changes_the_configuration_and_unins
     installed.follow_guide(until="helm upgrade")
     assert set(installed.pods()) - before
 
-    installed.follow_guide(until="helm uninstall")
+    installed.follow_guide(until="vault kv metadata delete")
     assert list(installed.remaining) == []
     assert NAMESPACE not in installed.cluster.kubectl("get", "namespaces").stdout
     (preview,) = blocks("uninstall.md", "Preview the removal")

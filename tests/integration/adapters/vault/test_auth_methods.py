@@ -38,6 +38,7 @@ from tests.integration.adapters.vault.conftest import Connect
 from tests.support.clock import ManualClock
 from tests.support.docs.guides import blocks
 from tests.support.network.loopback import CERTIFICATE, Loopback
+from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 from tests.support.threads import race
@@ -584,8 +585,11 @@ def test_the_certificate_login_on_the_security_page_works(
     authority = Authority(root, "documented")
     root.sys.create_or_update_policy("rotator", POLICY)
     (tmp_path / "ca.pem").write_text(authority.certificate)
+    example = (ROOT / "config.example.toml").read_text(encoding="utf-8")
+    config = example.replace('instance = "prod"', 'instance = "main"')
+    (tmp_path / "config.toml").write_text(config, encoding="utf-8")
     environment = {
-        "PATH": f"{find_program('vault').parent}:{os.environ['PATH']}",
+        "PATH": f"{EXECUTABLE.parent}:{find_program('vault').parent}:{os.environ['PATH']}",
         "HOME": str(tmp_path),
         "VAULT_ADDR": secure_vault.address,
         "VAULT_TOKEN": secure_vault.root_token,

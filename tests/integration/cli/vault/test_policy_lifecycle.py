@@ -36,7 +36,7 @@ class Operator:
 
     def write_policy(self, *more_lines: str) -> None:
         policy = "\n".join((self.run("vault-policy"), *more_lines))
-        self.admin.sys.create_or_update_policy("rotator", policy)
+        self.admin.sys.create_or_update_policy("rotator-test", policy)
 
     def add_and_rotate(self, name: str) -> None:
         """Leave a target with two old keys: an imported one without a marker, and rotator's own."""
@@ -94,6 +94,7 @@ def operator(stand: Stand, vault_binary: Path) -> Iterator[Operator]:
             **operator.login,
         }
         let_in(server, stand.folder)  # The previous step of the manual has enabled AppRole.
+        (stand.folder / "config.toml").symlink_to(stand.path)
         subprocess.run(["bash", "-ec", recipe], cwd=stand.folder, env=environment, check=True)
         operator.run("run", "--once")
         yield operator

@@ -345,6 +345,31 @@ def test_an_invalid_or_unused_mount_is_a_usage_error(
     assert expected_message in result.stderr
 
 
+@pytest.mark.parametrize(
+    ("instance", "auth", "name"),
+    [
+        ("main", 'method = "token", token = { env = "T" }', "rotator"),
+        ("staging", 'method = "token", token = { env = "T" }', "rotator-staging"),
+        ("prod", 'method = "approle", role_id = "r", secret_id = { env = "S" }', "rotator-prod"),
+        ("prod", 'method = "kubernetes", role = "rotator"', "rotator"),
+        ("main", 'method = "jwt", role = "ci", jwt = { env = "J" }', "ci"),
+    ],
+)
+def test_the_name_is_the_login_s_role_or_follows_from_the_instance(
+    stand: Stand, instance: str, auth: str, name: str
+) -> None:
+    text = stand.path.read_text().replace('instance = "test"', f'instance = "{instance}"')
+    stand.path.write_text(re.sub(r"(?m)^auth = .*", f"auth = {{ {auth} }}", text))
+    result = stand.call("vault-policy", "--name")
+    assert (result.exit_code, result.stdout) == (0, f"{name}\n")
+
+
+@pytest.mark.parametrize("option", ["--read-only", "--sign-up=customers", "--json"])
+def test_the_name_is_not_printed_for_another_policy_or_as_json(stand: Stand, option: str) -> None:
+    result = stand.call("vault-policy", "--name", option)
+    assert (result.exit_code, result.stdout) == (2, "")
+
+
 def test_a_path_that_vault_would_take_for_a_template_is_rejected(stand: Stand) -> None:
     text = stand.write(["a"]).read_text()
     stand.path.write_text(text.replace("secret/apps/a", "secret/{{identity.entity.id}}/a"))
