@@ -230,7 +230,7 @@ def test_an_existing_installation_is_reused(newcomer: Newcomer) -> None:
     assert (config.instance, config.vault.state) == ("prod", "secret/rotator")
     assert [target.name for target in config.targets] == ["billing"]
     assert newcomer.rotator("status").exit_code == 0
-    assert "uses that state" in " ".join(result.stdout.split())
+    assert "uses its state, secret/rotator." in " ".join(result.stdout.split())
 
 
 def test_inaccessible_engines_and_folders_are_reported_with_advice(
