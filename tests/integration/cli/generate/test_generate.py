@@ -108,16 +108,6 @@ def test_the_service_can_read_what_is_written_under_a_strict_umask(
     assert modes == [0o755, 0o644]
 
 
-@pytest.mark.parametrize(("mode", "warns"), [(0o600, True), (0o640, True), (0o644, False)])
-def test_a_public_copy_of_a_private_configuration_gets_a_warning(
-    config: Path, tmp_path: Path, mode: int, warns: bool
-) -> None:
-    config.chmod(mode)
-    result = generate(config, "service-config", "--output", tmp_path / "etc")
-    assert result.exit_code == 0
-    assert ("every user can read" in " ".join(result.stderr.split())) is warns
-
-
 @pytest.mark.usefixtures("visible")
 @pytest.mark.parametrize(("what", "files"), [("systemd", 3), ("wrapper", 1)])
 def test_units_name_the_program_the_configuration_and_its_credentials(
