@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
@@ -45,7 +46,8 @@ esac""",
     "pm2": "cp .env loaded",
     "systemctl": "cp .env loaded",
     "gh": "cat > ~/pushed",
-    "aws": 'for last; do :; done; cat "${last#file://}" > ~/pushed-to-aws',
+    "aws": """[ "$2" != get-secret-value ] || exec cat ~/pushed-to-aws
+for last; do :; done; cat "${last#file://}" > ~/pushed-to-aws""",
     "openclaw": "cat > ~/pushed",
     # The directory ~/web2 stands for the home directory on a second machine.
     "scp": 'cp "$1" "$HOME/${2%%:*}/${2#*:}"',
@@ -125,12 +127,27 @@ def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
 @pytest.mark.slow
 def test_the_application_guide_adds_a_second_destination(reader):
     replaced = Secret(reader.stand.make_key("ci")).sha256()
-    first, both = blocks("applications.md", "Push the key to a CI or hosting secret")
+    first, both, _ = blocks("applications.md", "Push the key to a CI or hosting secret")
     reader.paste(first.replace("HASH", replaced[:12]) + both)
     key = reader.key_in("pushed")
     assert (reader.home / "pushed-to-aws").read_text() == key
     reader.paste("rotator rotate ci --compromised")
     assert reader.key_in("pushed-to-aws") == reader.key_in("pushed") != key
+
+
+@pytest.mark.slow
+def test_the_application_guide_keeps_the_other_fields_of_an_aws_secret(reader):
+    *_, add = blocks("applications.md", "Push the key to a CI or hosting secret")
+    secret = reader.home / "pushed-to-aws"
+    others = {"DB_PASSWORD": 'a\\n "b" $c', "PORT": 5432}
+    secret.write_text(json.dumps({FIELD: "old", **others}))
+    reader.paste(add)
+    fields = json.loads(secret.read_text())
+    assert reader.stand.works(fields.pop(FIELD))
+    assert fields == others
+    secret.write_text("not JSON")
+    reader.paste("! rotator deliver api")
+    assert secret.read_text() == "not JSON"
 
 
 @pytest.mark.slow

@@ -212,6 +212,22 @@ def test_an_unwritable_file_is_refused(user, monkeypatch):
     assert "is not writable" in user.refuse(".env")
 
 
+def test_envrc_is_refused_unless_the_target_has_a_hook(user):
+    user.env.rename(".envrc")
+    assert "--restart 'direnv allow'" in user.refuse(".envrc")
+    user.add(".envrc", "--restart", "true")
+    user.add(".envrc", "--every", "14d")
+
+
+@pytest.mark.parametrize(
+    ("name", "is_public"),
+    [("VITE_KEY", True), ("NEXT_PUBLIC_KEY", True), ("INVITE_KEY", False)],
+)
+def test_a_key_in_a_public_variable_gets_a_warning(user, name, is_public):
+    user.env.write_text(f"VITE_TITLE=shop\n{name}={user.key}\n")
+    assert ("is a public variable" in user.add(".env")) is is_public
+
+
 def test_a_file_that_git_tracks_is_refused_and_one_that_it_could_track_gets_a_warning(user):
     subprocess.run("git init -q && git add .env", shell=True, check=True)  # noqa: S602
     assert "git tracks" in user.refuse(".env")

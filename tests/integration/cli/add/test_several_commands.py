@@ -82,9 +82,20 @@ def test_repeating_add_replaces_the_whole_list(user, before, after):
     assert [command for command in (A, B, C) if f"instead of: {command}" in output] == [
         command for command in before if command not in after
     ]
-    assert output.count("no longer runs") == max(0, len(before) - len(after))
+    assert [command for command in (A, B, C) if f"`{command}` no longer runs" in output] == [
+        command for command in before if command not in after and len(after) < len(before)
+    ]
     assert "Also runs" not in output
     assert "Nothing was changed" in restart(user, *after)
+
+
+def test_a_shorter_list_in_another_directory_names_only_the_dropped_command(user):
+    worker = user.write("billing/worker/.env", user.env.read_text())
+    user.add(worker, "--restart", A, "--restart", B)
+    output = user.add(".env", worker, "--restart", B)
+    assert user.commands() == [B]
+    assert f"`{A}` no longer runs" in output
+    assert f"`{B}` no longer runs" not in output
 
 
 def test_a_command_that_stays_keeps_its_timeout(user):

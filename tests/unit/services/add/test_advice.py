@@ -174,34 +174,20 @@ def advise(file, command, **environ):
     return "\n".join(list_command_warnings(request, environ))
 
 
-SET = "gh secret set KEY"
-PUT = "aws secretsmanager put-secret-value --secret-id a --secret-string file:///dev/stdin"
-
-
 @pytest.mark.parametrize(
     ("command", "is_warned"),
     [
-        (f"{SET} && {SET} --app=dependabot", True),
-        (f"{SET} | tee log; wrangler secret put KEY", True),
-        (f"{SET} || {SET}", True),
-        (f"{PUT}\nvault kv patch secret/a KEY=-", True),
-        ('fly secrets set KEY="$(cat)" && heroku config:set KEY="$(cat)"', True),
-        (f"cat > copy && cat | {SET}", True),
-        (f"key=$(cat); {SET}", True),
-        (SET, False),
-        (PUT, False),
-        ('fly secrets set KEY="$(cat)"', False),
-        (f"{SET} && gh workflow run deploy && cat log", False),
-        (f"{SET} && gh variable set ROTATED --body yes && fly secrets set ROTATED=yes", False),
-        (f'key=$(cat); printf %s "$key" | {SET} && printf %s "$key" | {SET} -a dependabot', False),
-        (f'key=$(cat); {SET} \\\n -b "$key"; vercel env add KEY <<< "$key"', False),
-        (f"cat > copy; {SET} < copy; gcloud secrets versions add a --data-file=copy", False),
+        ("kubectl rollout restart deployment/shop", True),
+        ("kubectl --context a rollout restart deploy/a && kubectl rollout restart deploy/b", True),
+        (
+            "kubectl create secret generic a --dry-run=client | kubectl apply --context=a -f -",
+            False,
+        ),
+        ("echo kubectl", False),
     ],
 )
-def test_a_push_command_that_reads_the_key_twice_gets_a_warning(tmp_path, command, is_warned):
-    request = AddRequest(tmp_path / "config.toml", None, tmp_path, pushes=("cat > a", command))
-    assert ("standard input" in "".join(list_command_warnings(request, {}))) is is_warned
-    assert "standard input" not in advise(tmp_path / ".env", command)
+def test_kubectl_without_a_context_gets_a_warning(tmp_path, command, is_warned):
+    assert ("add --context" in advise(tmp_path / ".env", command)) is is_warned
 
 
 def test_one_daemon_reload_serves_the_later_restart_commands(tmp_path):

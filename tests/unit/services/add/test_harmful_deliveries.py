@@ -1,0 +1,191 @@
+"""Which push commands `add` refuses, and that it accepts those which work."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import shlex
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from rotator.engine.actions.hooks import run_hook
+from rotator.services.add.harmful_deliveries import require_safe_pushes
+from rotator.services.add.shell_analysis import analyze_shell_command
+from rotator.services.common.errors import ChangeRefusedError
+
+SET = "gh secret set KEY"
+PUT = "aws secretsmanager put-secret-value --secret-id a --secret-string file:///dev/stdin"
+APPLY = (
+    "kubectl create secret generic a --from-file=KEY=/dev/stdin --dry-run=client | kubectl apply"
+)
+
+
+def refusal(command, **environ):
+    try:
+        require_safe_pushes(["cat > a", command], environ, has_store_file=True)
+    except ChangeRefusedError as error:
+        return error.problems[0]
+    return ""
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"{SET} && {SET} --app=dependabot",
+        f"{SET} | tee log; npx wrangler secret put KEY",
+        f"{SET} || {SET}",
+        f"{PUT}\nvault kv patch secret/a KEY=-",
+        'fly secrets set KEY="$(cat)" && heroku config:set KEY="`cat`"',
+        f"cat > copy && cat | {SET}",
+        f"key=$(cat); {SET}",
+        f"read -r key; {SET} < /dev/stdin",
+        f"for repo in web api; do {SET} -R acme/$repo; done",
+        f"for repo in web api\ndo\n  ({SET} -R $repo) done",
+        f"until {SET}; do sleep 1; done",
+        f'{SET} -R "$HOME" && vercel env update KEY production',
+        "doppler secrets set KEY -c dev; doppler secrets set KEY -c prd",
+        f"if {SET}; then {SET}; fi",
+        f"if a; then b; elif c; then {SET}; {SET}; fi",
+        f"{{ {SET}; }} > log 2>&1; {SET}",
+        "ssh web1 'cat > key' && ssh web2 'cat > key'",
+    ],
+)
+def test_a_push_that_reads_the_key_twice_is_refused(command):
+    assert "reads the key twice" in refusal(command)
+
+
+@pytest.mark.parametrize(
+    ("command", "reads"),
+    [
+        (SET, 1),
+        (PUT, 1),
+        (APPLY, 1),
+        ('fly secrets set KEY="$(cat)"', 1),
+        (f"{SET} && gh workflow run deploy && cat log", 1),
+        (f"{SET} && gh variable set ROTATED --body yes && fly secrets set ROTATED=yes", 1),
+        (f"{SET} && doppler secrets set ROTATED yes && echo secret set again", 1),
+        (f'key=$(cat); printf %s "$key" | {SET} && printf %s "$key" |\n {SET} -a dependabot', 1),
+        (f'key=$(cat); {SET} \\\n -b "$key"; vercel env add KEY <<< "$key"', 1),
+        (f"cat > copy; {SET} < copy; gcloud secrets versions add a --data-file=copy", 1),
+        ('v=$(cat); for c in dev prd; do doppler secrets set KEY "$v" -c "$c"; done', 1),
+        (f'read -r k; printf %s "$k" | (cd a && {SET})', 1),
+        (f'k=$(cat); for r in a b; do printf %s "$k" | {SET} -R "$r"; done', 1),
+        (f'while read -r k || [ -n "$k" ]; do echo "$k" | {SET}; done', 1),
+        (f'k=$(cat); while read -r r; do {SET} -R "$r" -b "$k"; done < repositories', 1),
+        (f"if test -d .git; then {SET}; elif a; then {SET}; else {SET} -R acme/web; fi", 1),
+        (f'{SET} && notify "ran {SET}; {SET}" # {SET}; {SET}', 1),
+        (f"{SET}; for role in read write; do grant $role; done", 1),
+        ("./first && ./second", 0),
+        (f"case $HOME in /*) {SET};; *) {SET};; esac", 0),
+        (f'put() {{ {SET}; }}; k=$(cat); echo "$k" | put', 0),
+        ("k=$(cat); curl -d @- example.org <<END\n$k\nEND", 0),
+        ("cat; cat 'unbalanced", 0),
+    ],
+)
+def test_a_push_that_is_not_known_to_read_the_key_twice_is_accepted(command, reads):
+    assert not refusal(command)
+    assert analyze_shell_command(command).reads == reads
+
+
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [
+        ("fly secrets set KEY=$KEY", "KEY"),
+        ('fly secrets set KEY="Bearer ${KEY}"', "KEY"),
+        ('KEY="$KEY" ./push', "KEY"),
+        (f'{SET} -R "it\'s $(basename "$REPO")"', "REPO"),
+        (f"{SET} -R `basename ${{REPO%.git}}`", "REPO"),
+        ("./push $ROTATOR_API_KEY", "ROTATOR_API_KEY"),
+    ],
+)
+def test_a_push_that_expands_a_variable_which_nothing_sets_is_refused(command, name):
+    assert f"hooks do not get {name}," in refusal(command)
+    assert f"hooks do not get {name}," in refusal(command, **{name: "only in this shell"})
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"awk '{{print $NF}}' | {SET} -R \"${{OWNER:-acme}}/$ROTATOR_TARGET\"",
+        'jq -R ". as \\$key | $HOME" > "$PWD/$$.$((count + 1))"',
+        f'set -a; . ~/deploy.env; {SET} -R "$REPO"',
+        f'eval "$(direnv export bash)"; {SET} -R "$REPO"',
+        f'export REPO=a; : "${{ENV:=prod}}"; {SET} -R "$REPO" -e "$ENV"',
+        "sh -c 'echo $INNER'",
+    ],
+)
+def test_a_push_whose_variables_are_set_quoted_or_optional_is_accepted(command):
+    assert analyze_shell_command(command).commands
+    assert not refusal(command)
+
+
+def test_a_push_may_expand_each_variable_that_a_hook_gets():
+    facts = re.findall(r'^ {8}"(\w+)":', inspect.getsource(run_hook), re.MULTILINE)
+    assert facts
+    assert not refusal(" ".join(f"$ROTATOR_{fact.upper()}" for fact in (*facts, "file")))
+
+
+@pytest.mark.parametrize(
+    ("command", "environ"),
+    [
+        (PUT, {"AWS_PROFILE": "my prod", "AWS_REGION": "eu-west-1"}),
+        (f"{PUT} --profile prod", {"AWS_DEFAULT_REGION": "eu-west-1"}),
+        (f'old="$(/usr/bin/aws get)"; {PUT} --profile prod', {"AWS_PROFILE": "prod"}),
+        (f"{APPLY} --context prod", {"KUBECONFIG": "/srv/prod"}),
+        (SET, {"GH_REPO": "acme/web"}),
+    ],
+)
+def test_a_push_whose_destination_the_shell_chooses_is_refused_with_one_that_works(
+    command, environ
+):
+    (advised,) = shlex.split(refusal(command, **environ).partition("use --push ")[2])
+    assert advised.endswith(f"; {command}")
+    assert shlex.split(advised.partition(";")[0])[1:] == [*map("=".join, environ.items())]
+    assert not refusal(advised, **environ)
+
+
+def test_a_credential_that_chooses_the_account_is_not_shown():
+    message = refusal(PUT, AWS_ACCESS_KEY_ID="hunter2")
+    assert "--profile" in message
+    assert "hunter2" not in message
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"{PUT} --profile=prod",
+        f"AWS_PROFILE=prod {PUT}",
+        f"set -a; . ~/deploy.env; {PUT}",
+        f"{APPLY} --kubeconfig /srv/prod",
+        f"ssh host {PUT}",
+        f"{SET} && echo aws kubectl",
+        "./push",
+    ],
+)
+def test_a_push_that_does_not_depend_on_the_shell_is_accepted(command):
+    names = ("AWS_PROFILE", "KUBECONFIG", "AWS_PAGER", "GITHUB_TOKEN", "HTTPS_PROXY")
+    assert not refusal(command, **dict.fromkeys(names, "set"), AWS_REGION="")
+
+
+PARTS = [
+    *"\"'`\\$(){}<>|&;#!= \n\r",
+    "cat",
+    "if ",
+    "then ",
+    "fi",
+    "for a in ",
+    "do ",
+    "done",
+    "sh ",
+]
+
+
+@given(st.lists(st.sampled_from(PARTS)).map("".join))
+def test_the_analysis_of_any_text_ends_without_an_error(script):
+    assert analyze_shell_command(script).reads >= 0
+
+
+def test_a_deeply_nested_command_is_accepted():
+    assert not refusal("(" * 5000 + "cat" + ")" * 5000)
