@@ -153,6 +153,28 @@ def test_a_deleted_source_file_is_switched_but_a_missing_directory_is_a_problem(
     assert FILES.inspect_source(str(tmp_path / "unseen" / ".env")).problem
 
 
+@pytest.mark.parametrize(
+    ("name", "setting", "is_encrypted"),
+    [
+        ("git-crypt", "clean", True),
+        ("sops", "process", True),
+        ("git-crypt", "smudge", False),
+        ("lfs", "clean", False),
+    ],
+)
+def test_a_tracked_file_is_safe_only_with_an_encrypting_filter_that_is_set_up(
+    tmp_path, name, setting, is_encrypted
+):
+    file = tmp_path / "crypt: key.env"
+    file.touch()
+    for arguments in (["init"], ["add", "."], ["config", f"filter.{name}.{setting}", "touch ran"]):
+        subprocess.run(["git", *arguments], cwd=tmp_path, check=True, capture_output=True)
+    assert FILES.is_tracked(str(file))
+    (tmp_path / ".gitattributes").write_text(f"*.env filter={name}\n")
+    assert FILES.is_tracked(str(file)) is not is_encrypted
+    assert not (tmp_path / "ran").exists()
+
+
 def test_git_is_asked_about_the_file_that_a_link_leads_to(tmp_path):
     repository = tmp_path / "repository"
     subprocess.run(["git", "init", "--quiet", repository], check=True)

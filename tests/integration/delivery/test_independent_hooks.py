@@ -82,13 +82,28 @@ def test_the_leak_of_an_old_key_does_not_claim_a_restart(app):
     assert f"needs a restart: run `rotator deliver {NAME}`" in output
 
 
-def test_deliver_warns_only_about_a_push_that_does_not_read_the_key(app):
-    app.configure(app.hook("reads", "cat > pushed", push=True), app.hook("ignores", push=True))
-    app.wait()
-    output = app.run("deliver", NAME)
-    assert f"push hook #2 (echo in {app.folder}) did not read the key" in output
+def test_a_push_that_does_not_read_the_key_fails_and_keeps_the_old_key_enabled(app):
+    reads = app.hook("reads", "cat > pushed", push=True)
+    app.configure(reads, app.hook("ignores", push=True), app.hook("restart"))
+    output = app.run("rotate", NAME, code=3)
+    assert f"push hook #2 (echo in {app.folder}) failed: it did not read the key" in output
     assert "#1" not in output
-    assert "received" not in output
+    assert app.take_log() == ["reads", "ignores"]
+    app.use(app.stand.value())
+    app.drain(code=1)
+    assert app.stand.works(app.first)
+
+
+def test_after_a_leak_a_push_that_does_not_read_the_key_stops_no_restart(app):
+    app.configure(app.hook("ignores", push=True), app.hook("restart"))
+    assert "did not read the key" in app.run("rotate", NAME, "--compromised", code=3)
+    assert app.take_log() == ["ignores", "restart"]
+
+
+def test_after_a_leak_a_push_that_exits_with_an_error_still_stops_its_restart(app):
+    app.configure(app.hook("push", "cat; false", push=True), app.hook("restart"))
+    app.run("rotate", NAME, "--compromised", code=3)
+    assert app.take_log() == ["push"]
 
 
 def test_a_hook_gets_the_user_name_also_if_the_scheduler_does_not_set_it(app, monkeypatch):

@@ -84,9 +84,43 @@ def test_rotate_says_if_the_lifetime_limit_leaves_the_new_key_nothing(user, spen
     assert ("limit" in user.run("rotate", "ci")) is (spent == 10)
 
 
-def test_add_warns_if_the_push_does_not_read_the_key(user):
-    assert "did not read the key" in user.add("--name", "ci", "--push", "echo > pushed")
+def test_add_fails_if_the_push_does_not_read_the_key(user):
+    assert "did not read the key" in user.add("--name", "ci", "--push", "echo > pushed", code=3)
     assert "did not read the key" not in user.add(*PUSH)
+
+
+@pytest.mark.parametrize(
+    ("command", "cause"),
+    [
+        ("cat > a && cat > b", "its own --push"),
+        ('echo "$OPENROUTER_API_KEY" > a', '"$(cat)"'),
+        ("aws secretsmanager put-secret-value", "export AWS_PROFILE=prod; aws"),
+    ],
+)
+def test_a_harmful_push_is_refused_before_anything_is_changed(user, command, cause):
+    assert cause in user.refuse(*PUSH, "--push", command, AWS_PROFILE="prod")
+
+
+def test_a_push_may_read_the_stores_file_instead_of_its_input(user):
+    user.add("--name", "ci", "--push", 'cp "$ROTATOR_FILE" pushed')
+    assert user.keys_in(user.env.with_name("pushed")) == [user.served("ci")]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        (("--name", "ci", "--push", 'cp "$ROTATOR_FILE" a'), "hooks do not get ROTATOR_FILE"),
+        ((".envrc",), "direnv would block"),
+    ],
+)
+def test_with_vault_no_steps_are_shown_for_a_harmful_delivery(stand, monkeypatch, arguments, cause):
+    stand.write()
+    monkeypatch.chdir(stand.folder)
+    (stand.folder / ".envrc").touch()
+    result = stand.call("add", *arguments)
+    assert result.exit_code == 2
+    assert cause in result.output
+    assert "[[" not in result.output
 
 
 def test_a_failed_push_is_repeated_without_a_second_key(user):
