@@ -74,9 +74,18 @@ def test_retiring_the_key_of_a_tracked_file_leaves_the_file_a_working_key(withhe
     assert withheld.stand.works(withheld.key())
 
 
-def test_a_tracked_file_gets_the_new_key_once_its_key_is_disabled_in_the_console(withheld):
+@pytest.mark.parametrize("hours", [2, 50], ids=["within a day", "days later"])
+def test_a_tracked_file_gets_the_new_key_once_its_key_is_disabled_in_the_console(withheld, hours):
     app = withheld
     app.stand.sandbox.account.set_disabled(Secret(app.first).sha256(), disabled=True)
+    app.wait(None, hours=hours)
+    assert app.key() == app.stand.value()
+
+
+def test_an_expiry_that_the_ledger_does_not_know_counts_too(withheld):
+    app = withheld
+    record = app.stand.sandbox.account._key(Secret(app.first).sha256())
+    record.expires_at = app.stand.times() + timedelta(days=1)
     app.wait(None, hours=2)
     assert app.key() == app.stand.value()
 
