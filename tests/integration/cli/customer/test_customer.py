@@ -38,6 +38,12 @@ def test_a_customer_can_be_added_changed_suspended_resumed_and_ended(stand: Stan
     assert "customers/acme" in stand.call("status", "customers/acme").stdout
 
 
+def test_the_audit_trail_keeps_its_name_for_a_change_of_a_customer(stand: Stand) -> None:
+    stand.call("customer", "add", "acme")
+    modes = [event["mode"] for event in stand.events() if event["event"] == "process.start"]
+    assert modes == ["member"]
+
+
 def test_every_setting_of_a_customer_has_an_option(stand: Stand) -> None:
     stand.call("customer", "add", "acme", "--limit", "50/day", "--policy", "standard")
     stand.write([], policy=CALM, more=GROUP + PLANS)
