@@ -273,8 +273,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: An old key of {{ $labels.target }} is still in use after its deadline
-          description: Either an application has not switched to the new key, or the old key has leaked.
+          summary: An old key of {{ $labels.target }} is still enabled after its deadline
+          description: An application is idle or has not switched to the new key, or the old key has leaked.
           runbook_url: docs/runbook.md#rotatoroldkeyblocked
       - alert: RotatorForeignValue
         expr: rotator_target_attention{reason="foreign_value"} == 1

@@ -20,29 +20,24 @@ DAY = timedelta(days=1)
 
 _TIME = r"(?:\w+day, )?(\d{4}-\d\d-\d\d)(?:, |T)(\d\d:\d\d)(?: UTC|:\d\dZ)"
 _FORECAST = re.compile(
-    rf"will not be disabled before {_TIME}(?: \(`grace`\))?(?:, or before {_TIME})?"
-    r"( if no newer key makes a paid request)?"
+    rf"will not be disabled before (?:{_TIME}(?: \(`grace`\))?)?(?:, and not before )?"
+    r"(the new key has made a paid request)?"
 )
 
 
 @dataclass(frozen=True)
 class Announcement:
-    """A date before which an old key is not disabled. It may assume that no newer key spends."""
+    """A date before which an old key is not disabled, and whether it also awaits a paid request."""
 
     view: str
-    at: datetime
-    is_conditional: bool
+    at: datetime | None
+    awaits_switch: bool
 
 
 def parse_announcements(view, text):
-    for *fields, condition in _FORECAST.findall(" ".join(text.split())):
-        times = [
-            datetime.fromisoformat(f"{day}T{time}").replace(tzinfo=UTC)
-            for day, time in (fields[:2], fields[2:])
-            if day
-        ]
-        for at in times:
-            yield Announcement(view, at, bool(condition) and at == times[-1])
+    for day, time, condition in _FORECAST.findall(" ".join(text.split())):
+        at = datetime.fromisoformat(f"{day}T{time}").replace(tzinfo=UTC) if day else None
+        yield Announcement(view, at, bool(condition))
 
 
 class Timeline(RunsWithVault):
@@ -161,14 +156,17 @@ class Timeline(RunsWithVault):
                 self.announcements[name].update(parse_announcements(view, sentence))
 
     def list_announced_days(self, name, view):
-        announced = (said.at for said in self.announcements[name] if said.view == view)
+        announced = (said.at for said in self.announcements[name] if said.view == view and said.at)
         return sorted({round((at - self.origin) / DAY) for at in announced})
+
+    def list_views_with_condition(self, name):
+        return {said.view for said in self.announcements[name] if said.awaits_switch}
 
     def list_broken_announcements(self):
         return [
             (name, said, disabled_at)
             for name, disabled_at in self._disabled_at.items()
             for said in self.announcements[name]
-            if disabled_at < said.at
-            if not (said.is_conditional and self._switched_at.get(name, said.at) < disabled_at)
+            if (said.at and disabled_at < said.at)
+            or (said.awaits_switch and name not in self._switched_at)
         ]

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import NewKeySpec
+from rotator.core.keys.model import NewKeySpec, SpendCounters
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import DrainEvidence, DrainPolicy, KeySettings, RotationPolicy
@@ -145,6 +145,9 @@ def test_a_key_that_was_replaced_manually_is_kept_while_it_spends():
     drain.run_until(3 * DAY, cron=DAY)
     assert not drain.is_disabled
     harness.account.use(harness.served_hash())
-    # A pasted key may have spent before, so one request between two daily runs proves no switch.
+    # A pasted key may have spent before, so only its spending in a later period proves the switch.
     drain.run_until(9 * DAY, cron=DAY)
+    assert not drain.is_disabled
+    harness.account.change(harness.served_hash(), credits=SpendCounters(0.5, 0.25, 0.25, 0.25))
+    drain.run_until(9 * DAY + 13 * HOUR, cron=HOUR)
     assert drain.is_disabled
