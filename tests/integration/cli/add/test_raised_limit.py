@@ -75,18 +75,19 @@ def test_a_limit_below_the_recorded_spending_is_pointed_out(shop):
     assert [key["limit"] for key in shop.stand.issued().values() if key["usage"] == 85] == [20]
 
 
-def test_a_mistaken_raise_is_taken_back_by_the_command_that_check_prints(shop):
+def test_a_mistaken_raise_is_taken_back_by_the_configuration_despite_a_gap_in_the_history(shop):
     shop.wait(hours=1)
     (old,) = (key for key, data in shop.stand.issued().items() if data["limit"] == 100)
     shop.account.set_deleted(old)
     shop.add("--name", "shop", "--limit", "1000")
     configure(shop, 100)
     shop.wait(hours=1)
+    spend(shop, 14)
+    shop.wait(hours=1)
     assert limit_of(shop) == (100, None)
-    (advice,) = re.findall(r"note .*? spend \$185 .*?`rotator (add .*?)`", shop.run("check"))
-    assert "from $100 lifetime to $15 lifetime" in shop.run(*shlex.split(advice), "--yes")
+    spend(shop, 1)
+    assert "has spent 100% of its limit: $100 of $100" in shop.wait(hours=1)
     assert limit_of(shop) == (15, None)
-    assert advice not in shop.run("check")
 
 
 @pytest.mark.parametrize("settings", [{"limit": 9}, {"limit": 9, "limit_reset": "monthly"}])
