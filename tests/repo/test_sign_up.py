@@ -89,7 +89,9 @@ def test_a_customer_signs_up_and_has_a_key(
     monkeypatch.setenv("VAULT_TOKEN", output.decode().splitlines()[-1])
     (read_policy,) = re.findall(r'`(path "secret/data/customer-keys/.*)`', page())
     admin.sys.create_or_update_policy("use-keys", read_policy)
-    both = admin.auth.token.create(policies=["sign-up", "use-keys"])["auth"]["client_token"]
+    policies = ["rotator-test-sign-up", "use-keys"]
+    assert policies[0] in admin.sys.list_policies()["policies"], "named after the installation"
+    both = admin.auth.token.create(policies=policies)["auth"]["client_token"]
     with (
         running(stand),
         shop(VAULT_TOKEN=both) as (module, address),

@@ -203,6 +203,13 @@ def test_a_token_file_that_an_agent_renews_can_be_kept(config: Path) -> None:
     assert adapted["vault"]["auth"] == {"method": "token", "token": {"file": "/run/token"}}
 
 
+@pytest.mark.parametrize(("instance", "role"), [("main", "rotator"), ("test", "rotator-test")])
+def test_the_kubernetes_login_has_the_installation_s_own_role(config: Path, instance, role) -> None:
+    config.write_text(config.read_text().replace('instance = "prod"', f'instance = "{instance}"'))
+    adapted = tomllib.loads(generate(config, "service-config", "--for", "kubernetes").stdout)
+    assert adapted["vault"]["auth"]["role"] == role
+
+
 def test_kubernetes_keeps_an_approle_login_and_prints_the_alternative(config: Path) -> None:
     from_token = tomllib.loads(generate(config, "service-config", "--for", "kubernetes").stdout)
     config.write_text(generate(config, "service-config").stdout)
