@@ -123,6 +123,13 @@ def test_with_vault_no_steps_are_shown_for_a_harmful_delivery(stand, monkeypatch
     assert "[[" not in result.output
 
 
+def test_with_vault_the_steps_come_with_the_warnings_about_the_command(stand):
+    stand.write()
+    result = stand.call("add", "--name", "ci", "--push", "kubectl apply -f -")
+    assert "[[hook]]" in result.output
+    assert "add --context" in " ".join(result.output.split())
+
+
 def test_a_failed_push_is_repeated_without_a_second_key(user):
     replaces = ("--replaces", user.hash(user.key))
     failing = ("--name", "ci", "--push", "cat; echo not logged in; false")

@@ -190,6 +190,20 @@ def test_kubectl_without_a_context_gets_a_warning(tmp_path, command, is_warned):
     assert ("add --context" in advise(tmp_path / ".env", command)) is is_warned
 
 
+@pytest.mark.parametrize(
+    ("command", "is_warned"),
+    [
+        ("vercel env add NEXT_PUBLIC_OPENROUTER_KEY production", True),
+        ('netlify env:set VITE_AI_TOKEN "$(cat)"', True),
+        ('fly secrets set API_KEY="$(cat)" PUBLIC_URL=/', False),
+        ("gh secret set INVITE_KEY", False),
+    ],
+)
+def test_a_push_to_a_public_variable_gets_a_warning(tmp_path, command, is_warned):
+    request = AddRequest(tmp_path / "config.toml", None, tmp_path, pushes=(command,))
+    assert ("is a public variable" in "".join(list_command_warnings(request, {}))) is is_warned
+
+
 def test_one_daemon_reload_serves_the_later_restart_commands(tmp_path):
     unit = tmp_path / "shop.service"
     unit.write_text("[Service]\n")
