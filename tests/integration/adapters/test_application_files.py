@@ -97,9 +97,9 @@ def test_a_file_without_the_old_key_is_not_opened_for_writing(tmp_path, monkeypa
     [
         (None, "does not exist"),
         (b"", "is empty"),
-        (OLD.encode("utf-16"), "is encoded as UTF-16"),
-        (OLD.encode("utf-16-be"), "is encoded as UTF-16"),
-        (OLD.encode("utf-32"), "is encoded as UTF-32"),
+        (OLD.encode("utf-16"), "is a binary file, or is encoded as UTF-16"),
+        (OLD.encode("utf-16-be"), "is a binary file, or is encoded as UTF-16"),
+        (OLD.encode("utf-32"), "is a binary file"),
         (b"SQLite format 3\0" + OLD.encode(), "is a binary file"),
         (OLD.encode().ljust(MAX_FILE_BYTES + 1), "is larger than"),
     ],

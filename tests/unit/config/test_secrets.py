@@ -13,6 +13,7 @@ from rotator.config import SecretResolver, SecretSource
 from rotator.core.target import SecretRef
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
+from rotator.services.setup.vault_environment import read_text_or_empty
 
 VALUE = "correct-horse-battery"
 
@@ -43,6 +44,13 @@ def test_one_trailing_newline_in_a_secret_file_is_stripped(tmp_path: Path, endin
     file = tmp_path / "key"
     file.write_bytes(f"{VALUE}{ending}".encode())
     assert resolve_secret(source(file=str(file))) == VALUE
+
+
+def test_a_byte_order_mark_is_no_part_of_a_token(tmp_path: Path) -> None:
+    file = tmp_path / "token"
+    file.write_text(f"{VALUE}\r\n", encoding="utf-8-sig")
+    assert resolve_secret(source(file=str(file))) == VALUE
+    assert read_text_or_empty(file).strip() == VALUE
 
 
 KEY = f"sk-or-mgmt-{'5e' * 32}"

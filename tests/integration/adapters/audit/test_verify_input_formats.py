@@ -83,6 +83,11 @@ def test_encodings_and_line_endings_do_not_change_the_verdict(name: str, options
         assert verify(FILE_FORMATS[name](trail), *options) == verify(trail, *options)
 
 
+def test_a_log_that_begins_with_a_hole_is_not_taken_for_utf_32() -> None:
+    report = verify(bytes(4096) + b"\n" + INTACT.encode(), "--recording")
+    assert (report["ok"], report["lines"]) == (True, len(HISTORY))
+
+
 def test_lines_that_a_container_runtime_split_are_joined() -> None:
     log = "".join(
         f"{TIME} stdout P {line[:90]}\n{TIME} stderr F started\n{TIME} stdout F {line[90:]}\n"

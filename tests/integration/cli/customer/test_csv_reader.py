@@ -115,7 +115,8 @@ def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, expected_message:
         ("member\n1.23457E+15\n", ['2: "1.23457E+15" in column member: the spreadsheet shortened a number']),
         ('member,limit\n\n"acme,20\nbeta,20\n', ["3: invalid CSV: check for a missing or extra quotation mark"]),
         ("member,limit_reset,policy\nacme,yearly,x\n", ['2: "yearly" in column limit_reset: limit_reset must be']),
-        ("member,limit\nacme\0,20\n", ['2: "acme\\x00" in column member: the id must have']),
+        ("member,limit\nacme\0,200\n", ['2: "acme\\x00" in column member: the id must have']),
+        ("member,limit\nacme\0,20\n", [""]),  # refused, although it can pass for UTF-16
     ],
 )  # fmt: skip
 def test_each_error_is_reported_with_its_line_number(
@@ -161,7 +162,10 @@ def test_a_similar_column_name_is_ignored_if_the_exact_column_exists() -> None:
     assert parse_customer_file(text).ignored_columns == ("old limit", "limits")
 
 
-def test_an_excel_workbook_is_rejected_as_not_csv() -> None:
-    assert parse_errors(b"PK\x03\x04\x14\x00\x06\x00") == [
+@pytest.mark.parametrize(
+    "head", [b"PK\x03\x04\x14\x00\x06\x00", b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1"]
+)
+def test_an_excel_workbook_is_rejected_as_not_csv(head: bytes) -> None:
+    assert parse_errors(head) == [
         "0: this is not a CSV file: open it in a spreadsheet program, and save it as CSV"
     ]

@@ -28,6 +28,7 @@ USING_THE_SHELL = [
     (service("secrets: [token]") + "secrets:\n  token:\n    environment: VALUE\n", {}),
 ]
 INDEPENDENT = [
+    (service("user: $VALUE"), {".env": "\ufeffVALUE=shell"}),
     (service("environment: {VALUE: fixed}  # it's not $VALUE"), {}),
     (service("command: echo $${VALUE}"), {}),
     (service("env_file: app.env"), {"app.env": "A='$VALUE'\nPASSWORD=a$ecret\n# $VALUE"}),
