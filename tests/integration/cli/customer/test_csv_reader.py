@@ -30,7 +30,7 @@ def settings(text: str | bytes) -> dict[str, dict[str, str | float]]:
     return {name: dict(row.settings) for name, row in listed.rows.items()}
 
 
-@pytest.mark.parametrize("separator", [",", ";", "\t"])
+@pytest.mark.parametrize("separator", [",", ";", "\t", "|"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252", "mac-roman"])
 def test_every_separator_encoding_and_line_ending_gives_the_same_customers(
     separator: str, encoding: str
@@ -52,6 +52,8 @@ def test_every_separator_encoding_and_line_ending_gives_the_same_customers(
         "member,limit,,\nacme,20,,\n,,,\n",
         "sep=;\nmember;limit\nacme;20\n",
         'member, limit\nacme, "20"\n',
+        "sep=|\nmember|limit\n|\nacme|20\n",
+        "[Confidential] customers\nmember,limit\nacme,20\n",
         "limit,member\n20,acme\n",
         "member,limit\nacme,20\nmember,limit\n",
         "member,limit,state\nacme,20\n",
@@ -91,7 +93,7 @@ def test_common_number_formats_are_parsed_as_amounts(cell: str, amount: float) -
         ("1,000", "can mean 1 or 1000: write 1.00 or 1000"),
         ("$12,500", "can mean 12.5 or 12500: write 12.50 or 12500"),
         *((cell, "limit must be a number of US dollars") for cell in (
-            "€50", "5-", "(50)", "50/month", "1,25,000", "1.2.3", "5 0", "1E+999", "none", "nan", "\u0665\u0660", ".", "$",
+            "€50", "5-", "(50)", "50/year", "+5/month", "unlimited/month", "1,25,000", "1.2.3", "5 0", "1E+999", "none", "nan", "\u0665\u0660", ".", "$",
         )),
     ],
 )  # fmt: skip
@@ -110,6 +112,9 @@ def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, expected_message:
         ("member,limit,Note\nacme,1,000,\n", ["2: 4 cells in 3 columns"]),
         ("member,limit,\nacme,50,00\n", ['2: "00" in column 3: the column has no name']),
         ("member,limit\nacme,1\nbeta,2\nacme,3\n", ['4: "acme" is already in line 2']),
+        ("member,limit,limit_reset\nacme,$5/month,daily\n", ["2: the limit's period is monthly, but limit_reset is daily"]),
+        ("member,plan\nacme,a until 01/03/2027 then b\n", ['2: "a until 01/03/2027 then b" in column plan: the order of day and month is ambiguous']),
+        ("member,plan\nacme,a until 2027/31/01 then b\n", ['2: "a until 2027/31/01 then b" in column plan: 2027-31-01 is not a valid date']),
         ("member,limit\n,20\n", ["2: the column member is empty"]),
         ("member,state\nAcme Inc,gone\n", ['2: "Acme Inc" in column member: the id', '2: "gone" in column state:']),
         ("member\n1.23457E+15\n", ['2: "1.23457E+15" in column member: the spreadsheet shortened a number']),
@@ -135,6 +140,7 @@ def test_each_error_is_reported_with_its_line_number(
         ("limt", "20", "limit"),
         ("Limit ($)", "20", "limit"),
         ("Monthly limit", "$20", "limit"),
+        ("Monthly limit", "$20/month", "limit"),
         ("Status", "Active", "state"),
         ("reset", "monthly", "limit_reset"),
         ("Current plan", "pro", "plan"),
@@ -168,4 +174,29 @@ def test_a_similar_column_name_is_ignored_if_the_exact_column_exists() -> None:
 def test_an_excel_workbook_is_rejected_as_not_csv(head: bytes) -> None:
     assert parse_errors(head) == [
         "0: this is not a CSV file: open it in a spreadsheet program, and save it as CSV"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("cells", "period"),
+    [("$50/month;", "monthly"), ("50,00 / Week;Weekly", "weekly"), ("$50 lifetime;", "never")],
+)
+def test_a_limit_can_have_its_period_as_rotator_prints_it(cells: str, period: str) -> None:
+    expected = {"acme": {"limit": 50.0, "limit_reset": period}}
+    assert settings(f"member;limit;limit_reset\nacme;{cells}\n") == expected
+
+
+@pytest.mark.parametrize("day", ["2027-03-01", "2027/03/01", "2027-3-1", "2027.03.01"])
+def test_a_date_that_begins_with_the_year_is_stored_in_iso_format(day: str) -> None:
+    listed = settings(f"member,plan\nacme,a until {day} then b until 2028/1/2 then c\n")
+    assert listed == {"acme": {"plan": "a until 2027-03-01 then b until 2028-01-02 then c"}}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize(
+    "text", ['[\n  {\n    "member": "a"}]', '{"member": "a"}\n', '["a"]', "[]"]
+)
+def test_json_is_named_as_the_cause(text: str, encoding: str) -> None:
+    assert parse_errors(text.encode(encoding)) == [
+        "0: this is JSON, but only CSV can be imported: export the list as CSV"
     ]
