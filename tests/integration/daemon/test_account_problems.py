@@ -112,7 +112,11 @@ ROWS = {
         "credentials will expire|management key: accepted, expires in",
         "notification page systemd check",
     ),
-    ProblemKind.RULE_FAILED: (fail_the_rule, "not fully applied", "notification page systemd run"),
+    ProblemKind.RULE_FAILED: (
+        fail_the_rule,
+        "not fully applied",
+        "notification page systemd status run",
+    ),
     ProblemKind.KEY_DISABLED: (
         reach_limit_under_rule,
         "notebook. is disabled until",
@@ -164,6 +168,7 @@ def view_daemon(stand, kind):
             wait_until_resynced(daemon)
             eventually(lambda: state.account_spending, "the page has the account's spending")
         NotificationLoop(state, Notifier(list), timedelta(hours=1), lambda: state.context).send()
+        daemon._liveness._write_record(state.context)
         assert count_problems(web_views(daemon)[1])[kind.name] == 1
         page = html.unescape(web_views(daemon)[0].render({}).decode())
         return {"page": page, "systemd": state.summary()}
@@ -180,6 +185,26 @@ def test_each_kind_of_problem_is_shown_in_its_views(stand, sent, kind, process):
     views["notification"] = "\n".join(sent)
     shown = {view for view, text in views.items() if re.search(pattern, text)}
     assert shown == views.keys() & expected.split(), str(views)
+
+
+def test_status_needs_attention_until_the_rule_is_applied(stand, sent):
+    fail_the_rule(stand)
+    stand.call("run", "--once")
+    (problem,) = stand.document("status", code=3)["account_problems"]
+    assert (problem["kind"], "notebook" in problem["detail"]) == ("rule_failed", True)
+    assert [stand.call(*words).exit_code for words in (["plan"], ["status", "billing-api"])] == [
+        0,
+        0,
+    ]
+    stand.sandbox.faults.clear()
+    stand.call("run", "--once")
+    assert stand.document("status")["account_problems"] == []
+
+
+def test_almost_exhausted_credits_change_only_the_exit_code_of_status(stand, sent):
+    leave_credits(0.5)(stand)
+    commands = (["run", "--once"], ["status"], ["plan"], ["check"])
+    assert [stand.call(*words).exit_code for words in commands] == [0, 3, 0, 0]
 
 
 def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(

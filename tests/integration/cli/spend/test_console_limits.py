@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from tests.support.scenarios.customers import GROUP, key_of, patch
@@ -21,7 +23,10 @@ def adopt_key(stand, **limit):
 
 
 def state(stand):
-    return stand.document("status")["targets"][0]["state"]
+    result = stand.call("status", "--json")
+    (target,) = json.loads(result.stdout)["targets"]
+    assert result.exit_code == (0 if target["state"] == "ok" else 3)
+    return target["state"]
 
 
 def events(stand, name):

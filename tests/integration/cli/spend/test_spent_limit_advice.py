@@ -50,7 +50,7 @@ def test_on_a_schedule_the_advised_commands_end_the_outage(stand, advance_clock,
     logged = spend(stand, 20, *LIMITS[kind])
     assert not is_request_accepted(stand)
     raise_limit, apply_limit = list_commands(logged)[:2]
-    assert list_commands(run(stand, "status")) == [raise_limit, apply_limit]
+    assert list_commands(run(stand, "status", code=3)) == [raise_limit, apply_limit]
     assert apply_limit in list_commands(" ".join(run(stand, "check").split()))
     run(stand, *raise_limit, "--yes")
     run(stand, *apply_limit)
@@ -65,7 +65,7 @@ def test_with_a_daemon_the_advised_command_and_a_reload_end_the_outage(stand, ki
         wait_until_resynced(daemon)
         wait_until_reconciled(daemon, "billing-api")
         assert not is_request_accepted(stand)
-        advice = run(stand, "status")
+        advice = run(stand, "status", code=3)
         assert "Then reload the daemon" in advice
         run(stand, *list_commands(advice)[0], "--yes")
         daemon.reload()
@@ -84,7 +84,7 @@ def test_the_last_warning_says_how_to_raise_the_limit(stand, advance_clock, amou
 def test_a_nearly_spent_limit_leads_with_its_action(stand, advance_clock):
     spend(stand, 19.5)
     advice = "billing-api: Only $0.50 of the limit is left: lower max_tokens, or raise the limit."
-    assert advice in run(stand, "status")
+    assert advice in run(stand, "status", code=3)
 
 
 def test_a_configured_limit_of_zero_gets_no_advice(stand, advance_clock):
