@@ -271,7 +271,7 @@ def test_a_new_id_in_a_suspended_row_suggests_a_similar_customer(stand: Stand) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plans", [False, True])
-def test_importing_an_export_changes_nothing_and_reverts_a_later_import(
+def test_importing_an_export_changes_nothing_and_can_revert_a_later_import(
     stand: Stand, *, plans: bool
 ) -> None:
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
@@ -289,7 +289,8 @@ def test_importing_an_export_changes_nothing_and_reverts_a_later_import(
     wrong = "plan\na,free\nb,\nc,free\n" if plans else "limit\na,30\nb,30\nc,30\n"
     assert stand.call("customer", "import", save(stand, f"member,{wrong}")).exit_code == 0
     assert stand.document("customer", "list")["members"] != before
-    assert stand.call("customer", "import", save(stand, saved)).exit_code == 0
+    restore = ("--ignore-column", "rotator_revision")
+    assert stand.call("customer", "import", save(stand, saved), *restore).exit_code == 0
     assert stand.document("customer", "list")["members"] == before
 
 

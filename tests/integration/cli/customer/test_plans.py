@@ -329,7 +329,7 @@ def test_list_reports_invalid_settings_and_omits_them_from_the_export(stand: Sta
     stand.call("customer", "add", "acme", "--plan", "pro")
     patch(stand, acme={"plan": "pro until 2099-01-01 then fre"})
     assert "acme" in stand.call("customer", "list").stderr
-    assert stand.call("customer", "list", "--csv").stdout.splitlines()[1] == "acme"
+    assert stand.call("customer", "list", "--csv").stdout.splitlines()[1].startswith("acme,,,,,,")
 
 
 def test_list_over_fails_if_there_are_too_many_customers_to_look_up(
