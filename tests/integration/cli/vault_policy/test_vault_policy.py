@@ -314,6 +314,66 @@ def test_the_json_policy_works_with_a_mount_that_contains_a_slash(
 # --- what is printed -----------------------------------------------------------------------------
 
 
+def test_a_prefix_covers_future_targets_in_its_folder_and_nothing_beside_it(
+    vault_stand: RealVaultStand,
+) -> None:
+    location = vault_stand.begin("prefix")
+    folder = location.removeprefix("secret/")
+
+    def list_granted(*options: str) -> list[set[str]]:
+        token = vault_stand.allow(vault_stand.printed(*options))
+        paths = ["apps/eu/shop", "jobs/bot", "state/targets/shop", "apps-old/shop"]
+        paths = [f"secret/data/{folder}/{path}" for path in paths]
+        granted = vault_stand.admin.sys.get_capabilities(paths, token=token)
+        return [set(granted[path]) - {"deny"} for path in paths]
+
+    prefixes = (f"--prefix={location}/apps", f"--prefix={location}/jobs")
+    write = {"create", "read", "update"}
+    assert list_granted() == [set(), set(), {"read"}, set()]
+    assert list_granted(*prefixes) == [write, write, write, set()]
+    assert list_granted(*prefixes, "--uninstall") == [write, write, write, set()]
+    assert list_granted(*prefixes, "--read-only") == [set(), set(), {"read"}, set()]
+
+
+@pytest.mark.parametrize(
+    ("options", "paths"),
+    [
+        ("--prefix secret/apps", "secret/{}/apps/*"),
+        ("--prefix secret/apps/ --prefix secret/apps/*", "secret/{}/apps/*"),
+        ("--prefix apps", "apps/{}/*"),
+        ("--prefix team/kv/apps --mount team/kv", "team/kv/{}/apps/*"),
+    ],
+)
+def test_a_prefix_adds_three_lines(stand: Stand, options: str, paths: str) -> None:
+    plain = LINE.findall(stand.call("vault-policy").stdout)
+    lines = LINE.findall(stand.call("vault-policy", *options.split()).stdout)
+    assert lines[3:] == plain
+    expected = [paths.format("data"), paths.format("metadata"), "secret/data/rotator/targets/+"]
+    assert [path for path, _ in lines[:3]] == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (["--prefix", ""], "--prefix: must be"),
+        (["--prefix", "secret/app*"], "--prefix: must not contain"),
+        (["--prefix", "secret/+/keys"], "--prefix: must not contain"),
+        (["--prefix", "secret/{{team}}"], "starts a template"),
+        (["--prefix", "secret/data/apps"], "use --prefix secret/apps"),
+        (["--prefix", "secret/apps", "--sign-up", "customers"], "omit --prefix"),
+    ],
+)
+def test_an_unusable_prefix_is_refused(stand: Stand, options: list[str], message: str) -> None:
+    result = stand.call("vault-policy", *options)
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert message in result.stderr
+
+
+def test_a_prefix_may_be_a_folder_called_data_that_has_a_target(stand: Stand) -> None:
+    stand.path.write_text(stand.path.read_text().replace("secret/apps/", "secret/data/"))
+    assert '"secret/data/data/*"' in stand.call("vault-policy", "--prefix", "secret/data").stdout
+
+
 def test_targets_in_one_secret_share_its_lines(stand: Stand) -> None:
     text = stand.write(["a", "b"]).read_text().replace("secret/apps/b", "secret/apps/a", 1)
     stand.path.write_text(text[::-1].replace("OPENROUTER_API_KEY"[::-1], "OTHER"[::-1], 1)[::-1])
