@@ -106,8 +106,7 @@ def test_no_known_key_works_after_the_steps_of_the_manual(stand, advance_clock):
     run(stand, *if_held.replace("NAME", "shop").split())
     for name in ("capped", "acme"):
         run(stand, *if_skipped.replace("NAME", name).split(), code=3)
-    for name in ("shop", "search", "capped", "acme"):
-        run(stand, *retire.replace("NAME", name).split())
+    run(stand, *retire.split(), "--yes")
 
     run(stand, "customer", "resume", "acme")
     advance_clock(timedelta(days=32))
