@@ -6,6 +6,7 @@ Both deployments give rotator a read-only configuration, and no operator's login
 from __future__ import annotations
 
 import re
+import shlex
 import time
 from abc import ABC, abstractmethod
 from contextlib import ExitStack
@@ -36,7 +37,16 @@ class Deployment(ABC):
     def write_config(self, text: str) -> None: ...
 
     @abstractmethod
-    def append_policy(self) -> None: ...
+    def check_new_config(self) -> str:
+        """Return the output of `check` for the edited file, which is not applied yet."""
+
+    def append_policy(self) -> None:
+        """Add the lines that `check` prints."""
+        if lines := re.findall(r"add to a policy: (path .+)", self.check_new_config()):
+            self.run_block(
+                f"{{ vault policy read rotator; printf '%s\\n' {shlex.join(lines)}; }} | "
+                "vault policy write rotator -"
+            )
 
     @abstractmethod
     def replace_policy(self) -> None: ...

@@ -30,8 +30,13 @@ class Release(Deployment):
     def write_config(self, text):
         self._config.write_text(text)
 
+    def check_new_config(self):
+        return self.run_block(
+            block_with(GUIDE, "preview.toml").replace(" check\n", " check || true\n")
+        )
+
     def append_policy(self):
-        self.run_block(block_with(GUIDE, "vault policy read"))
+        super().append_policy()
         self._installation.rotator("check")  # the running pod has kept its paths
 
     def replace_policy(self):

@@ -25,8 +25,8 @@ class Service(Deployment):
     def write_config(self, text):
         self._machine.write(CONFIG, text)
 
-    def append_policy(self):
-        self.run_block(f"{block_with('changes.md', 'vault policy read').strip()} || exit")
+    def check_new_config(self):
+        return self.run_block("rotator check || true")
 
     def replace_policy(self):
         self.run_block("rotator vault-policy | vault policy write rotator -")
