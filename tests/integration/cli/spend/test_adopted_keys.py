@@ -59,14 +59,13 @@ def test_a_confirmed_limit_is_enforced_but_not_by_a_process_with_the_previous_li
 
 
 @pytest.mark.slow
-def test_after_a_reset_only_a_confirmation_ends_the_exemption(stand, key, advance_clock):
-    advance_clock(timedelta(days=20))
-    run(stand, "add", "--yes", "--name", "billing", "--every", "300d")
-    run(stand, "run", "--once")
+def test_a_reset_ends_the_exemption(stand, key, advance_clock):
+    assert "keeps its own limit until a reset" in run(stand, "status")
     assert record_of(stand, key)["limit"] == 500
-    run(stand, *SET_LIMIT, "50")
+    advance_clock(timedelta(days=20))
     run(stand, "run", "--once")
     assert record_of(stand, key)["limit"] == 50
+    assert "not enforced" not in run(stand, "status")
 
 
 @pytest.mark.slow
@@ -90,7 +89,7 @@ def test_the_preview_knows_the_ledger_of_a_removed_target(stand, key, name, is_e
         run(stand, *SET_LIMIT, "70")
         run(stand, "run", "--once")
     run(stand, "remove", "billing", "--yes")
-    limit = "100/month" if is_exempt else "40/month"
+    limit = "55/month" if is_exempt else "40/month"
     output = run(stand, "add", "--yes", "secret/billing", "--name", name, "--limit", limit)
     run(stand, "run", "--once")
     assert record_of(stand, key)["limit"] == (500 if is_exempt else 40)
