@@ -55,7 +55,7 @@ def test_a_recorded_edit_of_a_plan_is_no_evidence_of_a_stale_list(stand, previou
     assert all(key_of(stand, name)["disabled"] for name in first)
 
 
-def test_a_limit_that_0_16_0_stored_a_cent_too_low_stays_until_it_is_reset(
+def test_a_limit_that_0_16_0_stored_a_cent_too_low_gets_that_cent_with_the_next_key(
     stand, receiver, released
 ):
     stand.environment["NOTIFY_URL"] = receiver.url
@@ -68,7 +68,11 @@ def test_a_limit_that_0_16_0_stored_a_cent_too_low_stays_until_it_is_reset(
     run(stand, "customer", "add", "new")
     stand.call("run", "--once")
     assert receiver.messages == messages
-    assert [key_of(stand, name)["limit"] for name in ("old", "new")] == [19.98, 19.99]
-    run(stand, "customer", "set", "old", "--limit", "default")
-    run(stand, "run", "--once")
-    assert stand.document("customer", "list")["members"][-1]["limit"] == 19.99
+    run(stand, "rotate", "customers/old")
+    assert [key_of(stand, name)["limit"] for name in ("old", "new")] == [19.99, 19.99]
+
+
+def test_the_previous_release_applies_an_increase_that_has_a_period(stand, previous):
+    run(stand, "customer", "set", "beta", "--limit", "90", "--until", "friday")
+    previous.do("run --once")
+    assert key_of(stand, "beta")["limit"] == 90
