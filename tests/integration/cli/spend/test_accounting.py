@@ -8,7 +8,7 @@ import pytest
 
 from rotator.core.spending import usage
 from tests.support.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
-from tests.support.scenarios.customers import GROUP, key_of
+from tests.support.scenarios.customers import GROUP, key_of, spend
 from tests.support.stand import FIELD, Stand, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("fixed_date")]
@@ -27,6 +27,15 @@ def acme_spends(stand: Stand, limit: str, spent: float) -> None:
     stand.call("run", "--once")
     stand.sandbox.account.set_deleted(key["hash"])
     stand.call("run", "--once")
+
+
+def test_a_deleted_keys_spending_of_today_counts_against_a_daily_limit(stand: Stand) -> None:
+    acme_spends(stand, "10/day", 9.0)
+    (acme,) = stand.document("spend", "customers/acme")["spending"]
+    assert (acme["today"], acme["allowance"]["spent"]) == (9.0, 9.0)
+    spend(stand, "acme", 1.0)
+    stand.call("run", "--once")
+    assert key_of(stand, "acme")["limit"] == 1
 
 
 def test_a_deleted_keys_spending_counts_against_the_limit_and_in_the_report(
@@ -174,7 +183,7 @@ def test_spending_from_before_a_key_was_adopted_moves_to_the_target(stand: Stand
     assert [(entry["name"], entry["spent"]) for entry in report["spending"]] == [
         ("billing-api", 301.5)
     ]
-    assert report["other_keys"] == {"spent": 0.0, "byok": 0.0}
+    assert report["other_keys"] == {"spent": 0.0, "byok": 0.0, "at_least": False}
 
 
 def test_json_and_csv_have_six_decimals_and_cents_are_rounded_once(stand: Stand) -> None:
@@ -184,4 +193,4 @@ def test_json_and_csv_have_six_decimals_and_cents_are_rounded_once(stand: Stand)
     (row,) = stand.document("spend")["spending"]
     assert (row["spent"], row["today"], row["this_week"]) == (0.014951,) * 3
     cells = stand.call("spend", "--csv").stdout.splitlines()[1].split(",")
-    assert (cells[2], cells[-1]) == ("0.014951", "1")
+    assert (cells[2], cells[8]) == ("0.014951", "1")

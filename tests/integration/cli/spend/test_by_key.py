@@ -94,15 +94,22 @@ def test_a_finished_month_lists_unmanaged_keys_but_not_as_invoice_lines(stand, k
     assert_same_shape(document, SHOWN["spend"])
     listed = [(key["name"], key["spent"], key["at_least"]) for key in document["unmanaged_keys"]]
     assert listed == [("notebook", 30, False), ("intern", 20, True), ("billing-api", 4, False)]
-    assert document["other_keys"] == {"spent": 64, "byok": 2}
+    assert document["other_keys"] == {"spent": 64, "byok": 2, "at_least": True}
     text = stand.call("spend", *DECEMBER).stdout
-    assert text.splitlines()[2].split() == [keys["intern"][:12], "intern", "$20", "$0.50"]
+    assert text.splitlines()[2].split() == [
+        keys["intern"][:12],
+        "intern",
+        "at",
+        "least",
+        "$20",
+        "$0.50",
+    ]
     assert ELSEWHERE not in text
-    assert "Other keys of the account spent $64. Add `--by key` to list them." in text
+    assert "Other keys of the account spent at least $64. Add `--by key` to list them." in text
     assert stand.call("spend", "--csv", *DECEMBER).stdout.splitlines() == [
-        "period,name,spent,byok,today,this_week,limit,share,cents",
-        "2026-12,billing-api,5.0,0.0,,,,,500",
-        "2026-12,customers/acme,3.0,0.0,,,,,300",
+        "period,name,spent,byok,today,this_week,limit,share,cents,at_least",
+        "2026-12,billing-api,5.0,0.0,,,,,500,false",
+        "2026-12,customers/acme,3.0,0.0,,,,,300,false",
     ]
 
 
