@@ -117,7 +117,8 @@ def test_an_exempt_key_is_reported_once_in_each_period(stand: Stand, sent) -> No
         run(stand)
         run(stand)
         assert sum("`rotator rotate billing-api`" in text for text in sent) == month
-        run(stand, days=31)
+        # No run sees the key below the limit, which would end the exemption.
+        stand.times.shift += timedelta(days=31)
 
 
 @pytest.mark.usefixtures("sent")
