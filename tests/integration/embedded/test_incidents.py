@@ -58,7 +58,7 @@ def test_a_daemon_that_cannot_open_its_audit_file_says_so_once_for_many_restarts
         call(served, "run", code=1)
     assert str(served.audit) in only_message(inbox)
     for names in ((), ("billing-api",)):
-        assert "cannot write its audit trail" in call(served, "status", *names)
+        assert "cannot write its audit trail" in call(served, "status", *names, code=3)
     served.audit.rmdir()
     call(served, "run", "--once")
     assert "cannot write" not in call(served, "status")

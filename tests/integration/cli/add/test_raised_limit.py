@@ -113,7 +113,7 @@ def test_warnings_follow_the_served_key_and_their_advice_ends_the_problem(shop):
     spend(shop, 9)
     assert "has spent 100% of its limit: $100 of $100" in shop.wait(hours=1)
     assert "has spent" not in shop.wait(hours=1)
-    status = shop.run("status", "shop")
+    status = shop.run("status", "shop", code=3)
     assert "$100 limit reached" in status
     (advice,) = re.findall("`rotator (add .*?)`", status)
     assert advice in shop.run("check")

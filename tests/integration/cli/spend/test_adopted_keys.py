@@ -116,7 +116,7 @@ def test_a_shared_key_has_only_its_own_limit_and_commands_say_so(stand, own_limi
     run(stand, "rotate", "billing")
     run(stand, "run", "--once")
     assert record_of(stand, key)["limit"] == 50
-    assert "not enforced" not in run(stand, "status")
+    assert "not enforced" not in run(stand, "status", code=3)
 
 
 def test_deleting_an_imported_key_before_the_first_run_does_not_refill_its_successor(stand):
