@@ -19,7 +19,7 @@ import httpx
 import hvac
 import pytest
 
-from rotator.daemon.controller.target_registry import SettingsState
+from rotator.core.target import AccessState
 from rotator.daemon.loop import Daemon
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.daemon.harness import running
@@ -346,10 +346,11 @@ def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupt
 
 
 def has_applied(daemon: Daemon, version: int, *, live: bool) -> bool:
-    """Return whether the daemon has synced a version of the list, and applied its changes."""
+    """Return whether the daemon has synced a version of the list, and applied its stops."""
     registry = daemon.state.registry
     synced = {(listed.version, listed.live) for listed in daemon.state.customer_lists}
     return synced == {(version, live)} and all(
-        registry.get_settings_state(target.name) is not SettingsState.CHANGED
+        registry.are_settings_applied(target.name)
         for target in registry.targets()
+        if target.access is not AccessState.ACTIVE
     )
