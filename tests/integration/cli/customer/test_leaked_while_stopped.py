@@ -21,8 +21,13 @@ def leaked(stand):
 def test_the_command_says_that_the_key_is_revoked_permanently(stand, leaked, stop):
     patch(stand, acme=stop)
     stand.call("run", "--once")
+    assert "would be revoked permanently" in run(
+        stand, "rotate", "acme", "--compromised", "--dry-run"
+    )
+    for options in ([], ["--dry-run"]):
+        run(stand, "rotate", "acme", *options, code=3)
     result = stand.call("rotate", "acme", "--compromised")
-    assert result.exit_code == 3
+    assert result.exit_code == 0
     assert f"{leaked[:12]} is revoked permanently" in " ".join(result.output.split())
     patch(stand, acme={"state": "active", "limit": 20})
     run(stand, "run", "--once")
@@ -35,4 +40,24 @@ def test_a_key_that_could_not_be_disabled_is_not_called_revoked(stand, leaked):
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", status=400, count=None))
     result = stand.call("rotate", "acme", "--compromised")
     assert not stand.issued()[leaked]["disabled"]
+    assert result.exit_code != 0
     assert "is revoked" not in " ".join(result.output.split())
+
+
+def test_the_old_keys_are_revoked_too(stand, leaked):
+    run(stand, "rotate", "acme")
+    run(stand, "customer", "suspend", "acme")
+    (outcome,) = stand.document("rotate", "acme", "--compromised")["targets"]
+    assert (outcome["result"], outcome["new"]) == ("done", None)
+    revoked = (leaked, key_of(stand, "acme")["hash"])
+    run(stand, "customer", "resume", "acme")
+    assert all(stand.issued()[key]["disabled"] for key in revoked)
+
+
+def test_a_key_at_a_former_path_is_not_called_revoked(stand, leaked):
+    stand.path.write_text(stand.path.read_text().replace("secret/keys/", "secret/moved/"))
+    stand.call("run", "--once")
+    stand.call("customer", "suspend", "acme")
+    run(stand, "rotate", "acme", "--compromised", "--dry-run", code=3)
+    result = stand.call("rotate", "acme", "--compromised")
+    assert (result.exit_code, f"Not revoked: {leaked[:12]}" in result.output) == (3, True)
