@@ -245,7 +245,7 @@ def test_a_customer_whose_key_is_rejected_fails_the_check_at_every_size(embedded
                 assert (f"`rotator {command} --all`" in words(result)) == (size == 4)
     with thresholds_at(4):
         (group,) = embedded.document("status", code=3)["groups"]
-        assert (group["coming"], group["without_key"]) == (0, ["deleted", "disabled"])
+        assert (group["coming"], group["without_key"]) == (0, ["deleted", "disabled", "pasted"])
 
 
 @pytest.mark.slow

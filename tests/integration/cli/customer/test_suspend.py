@@ -218,7 +218,9 @@ def test_status_and_check_say_what_they_skip_in_a_large_group(
     assert "`rotator status --all`" in check["hint"]
     status = customers.call("status")
     assert status.exit_code == 0
-    assert re.search("not checked for pasted .*`rotator status --all`", status.stdout)
+    assert re.search("secrets were not read.*`rotator status --all`", status.stdout)
+    assert not customers.document("status")["groups"][0]["secrets_read"]
+    assert customers.document("status", "--all")["groups"][0]["secrets_read"]
     assert "pasted" not in customers.call("status", "--all").stdout
 
 

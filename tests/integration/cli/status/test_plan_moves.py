@@ -1,7 +1,8 @@
-"""`plan` and `check` show what follows a change of a target's `secret` or `field`."""
+"""`status`, `plan` and `check` show what follows a change of a target's `secret` or `field`."""
 
 from __future__ import annotations
 
+import json
 from datetime import datetime, timedelta
 
 import pytest
@@ -27,7 +28,7 @@ def edit(stand: Stand, old: str, new: str) -> None:
 
 
 def next_step(stand: Stand, *names: str) -> tuple[str | None, str]:
-    (target,) = stand.document("plan", *names)["targets"]
+    (target,) = json.loads(stand.call("plan", *names, "--json").stdout)["targets"]
     return target["change"], target["reason"]
 
 
@@ -35,11 +36,11 @@ def next_step(stand: Stand, *names: str) -> tuple[str | None, str]:
 def test_plan_shows_the_first_key_that_the_next_run_creates_after_a_typo(stand, typo):
     edit(stand, *typo)
     before = stand.state()
-    output = run(stand, "plan")
+    output = run(stand, "plan", code=3)
     assert "shop now create a key, NO spending limit (first_key)" in output
     assert LEFT_BEHIND in output
     assert next_step(stand) == next_step(stand, "shop") == ("Rotate", "first_key")
-    (target,) = stand.document("plan")["targets"]
+    (target,) = stand.document("plan", code=3)["targets"]
     assert datetime.fromisoformat(target["next_due"]) < stand.times() + timedelta(hours=1)
     assert stand.state() == before
     run(stand, "run", "--once", code=3)
@@ -55,7 +56,7 @@ def test_check_counts_a_mistyped_target_as_working_only_after_the_advised_correc
     output = run(stand, "check")
     assert "one target with a working key" in output
     assert LEFT_BEHIND in output
-    assert "correct `secret` or `field` in the configuration" in run(stand, "plan")
+    assert "correct `secret` or `field` in the configuration" in run(stand, "plan", code=3)
 
     stand.path.write_text(correct)
     assert "2 targets with a working key" in run(stand, "check")
@@ -63,10 +64,27 @@ def test_check_counts_a_mistyped_target_as_working_only_after_the_advised_correc
     assert len(stand.issued()) == 2
 
 
+@pytest.mark.parametrize("value", [None, "a password"])
+@pytest.mark.parametrize("typo", [PATH_TYPO, FIELD_TYPO])
+def test_a_typo_needs_attention_before_the_next_run_as_it_does_after_it(stand, typo, value):
+    if value is not None:
+        stand.put(value, "shp")
+        stand.sandbox.vault.write("apps/shop", {FIELD: stand.value("shop"), FIELD_TYPO[1]: value})
+    edit(stand, *typo)
+    for command in (["status"], ["status", "shop"], ["check", "--strict"]):
+        result = stand.call(*command)
+        assert result.exit_code != 0
+        assert " ".join(result.stdout.split()).count(LEFT_BEHIND) == 1, result.stdout
+    for _ in range(2):
+        (target,) = stand.document("status", code=3)["targets"]
+        assert "left_behind" in [finding["reason"] for finding in target["findings"]]
+        stand.call("run", "--once")
+
+
 def test_plan_announces_no_first_key_during_a_hold(stand):
     run(stand, "hold", "shop", "--why", "freeze")
     edit(stand, *PATH_TYPO)
-    assert "shop now leave the served key behind (moved)" in run(stand, "plan")
+    assert "shop now leave the served key behind (moved)" in run(stand, "plan", code=3)
     assert next_step(stand) == ("Record", "moved")
     run(stand, "run", "--once", code=None)
     assert len(stand.issued()) == 1
@@ -85,7 +103,8 @@ def test_a_move_to_a_secret_that_has_the_served_key_gets_no_first_key(stand):
     assert "shop now update the ledger (moved)" in output
     assert "no longer rotated" not in output
     assert next_step(stand) == ("Record", "moved")
-    assert "one target with a working key" in run(stand, "check")
+    assert "one target with a working key" in run(stand, "check", "--strict")
+    assert stand.document("status")["targets"][0]["state"] == "ok"
 
 
 def test_a_new_target_leaves_no_key_behind(stand):
@@ -101,5 +120,7 @@ def test_a_typo_in_a_group_s_secret_shows_its_customers_first_keys(stand):
     run(stand, "customer", "add", "acme")
     assert "customers/acme" not in run(stand, "plan")
     edit(stand, "secret/keys/", "secret/kyes/")
-    assert "customers/acme now create a key, limit $20/month (first_key)" in run(stand, "plan")
-    assert "with a working key" not in run(stand, "check")
+    assert "customers/acme now create a key, limit $20/month (first_key)" in run(
+        stand, "plan", code=3
+    )
+    assert "0 targets with a working key" in run(stand, "check")
