@@ -39,7 +39,7 @@ def test_a_recurring_removal_gets_fresh_keys_and_is_named_once_an_hour(drill):
     first, second, recurring = drill.notifications
     assert "-version=1 " in first
     assert "-version=3 " in second
-    for phrase in ("keeps being removed", "starts again with each key", "a separate secret"):
+    for phrase in ("keeps being removed", "a separate secret"):
         assert phrase in recurring
     assert "stop has ended" not in first + second + recurring
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import timedelta
 
 import pytest
 
@@ -67,13 +68,13 @@ def test_over_limit_disable_does_not_disable_a_key_for_its_console_limit(stand):
 
 
 @pytest.mark.table
-@pytest.mark.parametrize("change", ["raise", "remove", "rotate"])
+@pytest.mark.parametrize("change", ["raise", "remove", "leak"])
 def test_a_second_exhaustion_in_one_period_is_warned_about_again(stand, change):
     key = adopt_key(stand, limit=10, limit_reset="monthly")
     stand.sandbox.account.spend(key, 10)
     stand.call("run", "--once")
-    if change == "rotate":
-        assert stand.call("rotate", "billing-api").exit_code == 0
+    if change == "leak":
+        assert stand.call("rotate", "billing-api", "--compromised").exit_code == 0
     else:
         set_limit(stand, key, limit=100 if change == "raise" else None)
     assert state(stand) == "ok"
@@ -145,6 +146,8 @@ def test_byok_spending_needs_no_warning_without_a_limit_that_excludes_it(stand, 
 def test_a_share_that_counts_only_the_served_key_says_so(stand):
     stand.sandbox.account.spend(adopt_key(stand, limit=10, limit_reset="monthly"), 2.0)
     stand.call("rotate", "--all")
+    assert "It has spent $2 of its limit of $10" in stand.call("spend").stdout
+    stand.call("rotate", "billing-api", "--compromised")
     assert "Its served key has spent $0 of its limit" in stand.call("spend").stdout
     text = stand.write(names=("billing-api", "shop")).read_text()
     stand.path.write_text(text + 'key = { limit = 5.0, limit_reset = "monthly" }\n')
@@ -152,9 +155,8 @@ def test_a_share_that_counts_only_the_served_key_says_so(stand):
     assert "For billing-api, OF LIMIT counts only the served key." in stand.call("spend").stdout
 
 
-@pytest.mark.parametrize("settings", ["", 'key = { limit = 5, limit_reset = "monthly" }\n'])
-def test_a_rotation_that_grants_the_whole_limit_ends_the_rejection(stand, settings):
-    stand.path.write_text(stand.path.read_text() + settings)
+def test_the_rotation_of_an_exempt_key_ends_the_rejection(stand):
+    stand.path.write_text(stand.path.read_text() + 'key = { limit = 5, limit_reset = "monthly" }\n')
     stand.put(stand.make_key())
     set_limit(stand, stand.served(), limit=5, limit_reset="monthly")
     stand.sandbox.account.spend(stand.served(), 5)
@@ -169,4 +171,70 @@ def test_a_rotation_that_grants_the_whole_limit_ends_the_rejection(stand, settin
     stand.call("run", "--once")
     assert [event["share"] for event in events(stand, "target.spending")] == [100, 100]
     after = " ".join(stand.call("status", "billing-api").stdout.split())
-    assert ("or the next rotation" in after) is not bool(settings)
+    assert "or the next rotation" not in after
+
+
+def text(stand, *arguments):
+    return " ".join(stand.call(*arguments).output.split())
+
+
+def spend_with_two_keys(stand, reset="monthly"):
+    """Let an old key and the served key spend $45 and $5 of $50, and return both."""
+    old = adopt_key(stand, limit=50, limit_reset=reset)
+    stand.sandbox.account.spend(old, 45)
+    assert "stop the new key" not in text(stand, "rotate", "billing-api")
+    stand.sandbox.account.spend(stand.served(), 5)
+    return old, stand.served()
+
+
+def limits(stand, keys):
+    return [stand.issued()[key]["limit"] for key in keys]
+
+
+def test_each_view_shows_the_sum_of_the_keys_against_the_whole_amount(stand):
+    keys = spend_with_two_keys(stand)
+    assert "to $5/month (limit_spent)" in text(stand, "plan")
+    assert stand.call("run", "--once").exit_code == 0
+    assert (limits(stand, keys), state(stand)) == ([45, 5], "over_limit")
+    (event,) = events(stand, "target.spending")
+    assert (event["share"], event["spent"], event["limit"]) == (100, 50, 50)
+    assert "It has spent $50 of its limit of $50" in text(stand, "spend")
+    details = text(stand, "status", "billing-api")
+    assert "$50 limit reached. Requests are rejected until 1 January" in details
+    assert "may stop the new key until 1 January" in text(stand, "rotate", "billing-api")
+
+
+@pytest.mark.usefixtures("instant_sleep")
+def test_status_says_that_a_limit_is_still_lowered_after_the_reset(stand):
+    old = adopt_key(stand, limit=50, limit_reset="daily")
+    stand.sandbox.account.spend(old, 50)
+    stand.call("rotate", "billing-api")
+    stand.call("run", "--once")
+    stand.times.shift += timedelta(days=1)
+    assert "has not restored the limit that it lowered" in text(stand, "status", "billing-api")
+    stand.call("run", "--once")
+    assert (limits(stand, [stand.served()]), state(stand)) == ([50], "ok")
+
+
+@pytest.mark.usefixtures("instant_sleep")
+def test_a_rare_run_lowers_nothing_as_the_plan_has_shown_and_says_why(stand, receiver):
+    keys = spend_with_two_keys(stand, "daily")
+    stand.times.shift += timedelta(hours=2)
+    assert "limit_spent" not in text(stand, "plan")
+    stand.path.write_text(stand.path.read_text() + '[notify]\nto = [{ env = "URL" }]\n')
+    assert stand.call("run", "--once", URL=receiver.url).exit_code == 0
+    (message,) = receiver.messages
+    assert "$50 of $50. rotator does not stop its keys, because it runs too" in message["message"]
+    assert (limits(stand, keys), stand.call("status").exit_code) == ([50, 50], 0)
+
+
+@pytest.mark.parametrize("command", [("remove", "billing-api"), ("uninstall",)])
+@pytest.mark.parametrize(("edit", "expected"), [({}, 50), ({"limit": 2}, 2)])
+def test_remove_and_uninstall_restore_a_lowered_limit_unless_it_was_edited(
+    stand, command, edit, expected
+):
+    _, served = spend_with_two_keys(stand)
+    stand.call("run", "--once")
+    set_limit(stand, served, **{"limit": 5, **edit})
+    result = stand.call(*command, "--yes")
+    assert (result.exit_code, limits(stand, [served])) == (0, [expected])
