@@ -70,7 +70,7 @@ TESTS = {
         "integration/cli/run/test_key_monitoring.py::test_spending_that_no_listing_shows_is_forecast_across_a_purchase",
     ],
     "Adopting a key does not stop it": [
-        "integration/cli/spend/test_adopted_keys.py::test_after_a_reset_only_a_confirmation_ends_the_exemption",
+        "integration/cli/spend/test_adopted_keys.py::test_a_reset_ends_the_exemption",
     ],
     "A leaked key is disabled within ten seconds": [
         "unit/engine/operations/test_emergency.py::test_a_leaked_key_is_rejected_within_ten_seconds",
