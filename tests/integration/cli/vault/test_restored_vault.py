@@ -94,6 +94,19 @@ def test_a_stopped_target_waits_for_a_rotation_by_name(stand, name, stop, on_dis
     assert company.works(name)
 
 
+@pytest.mark.parametrize("on_disabled", ["hold", "rotate"])
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_customer_whose_suspension_was_repeated_can_be_resumed(stand, on_disabled, is_deleted):
+    company = Company(stand, on_disabled)
+    company.do("customer suspend acme")
+    if is_deleted:
+        company.delete_first_key(CUSTOMER)
+    company.restore()
+    assert company.do("customer suspend acme", "customer resume acme").exit_code == 0
+    assert company.works(CUSTOMER)
+    assert company.served(CUSTOMER) != company.first[CUSTOMER]
+
+
 def test_a_leak_response_does_not_wait(stand):
     company = Company(stand, "rotate")
     company.disable(APP)
@@ -171,3 +184,10 @@ def test_a_rollback_to_a_key_from_before_the_restore_needs_its_hash(stand, is_re
     assert (f"rotator rollback {APP} {old[:12]}" in result.output) is is_restored
     company.do(f"rollback {APP} {old[:12]}")
     assert (company.served(APP), company.works(APP)) == (old, True)
+
+
+def test_a_rollback_to_an_enabled_key_from_before_the_restore_needs_no_hash(stand):
+    company = Company(stand)
+    old = company.served(APP)
+    company.do(f"rotate {APP}", "adopt --all", f"rollback {APP}")
+    assert company.served(APP) == old
