@@ -77,6 +77,16 @@ def test_a_deleted_secret_waits_for_its_undelete(stand, pager, options):
     assert [key["disabled"] for key in stand.issued().values()] == [False]
 
 
+@pytest.mark.parametrize("command", ["check", "plan", "rollback billing-api"])
+def test_each_command_advises_the_undelete(stand, pager, command):
+    app = Application(stand, pager)
+    app.vault.delete(PATH)
+    app.run()
+    output = stand.call(*command.split()).output
+    assert "vault kv undelete" in output
+    assert "If it was destroyed, write the secret again." in output
+
+
 def test_a_deleted_version_that_rotator_never_read_waits(stand, pager):
     app = Application(stand, pager, fields={})
     app.vault.write(PATH, app.fields | PASSWORD)
@@ -167,6 +177,34 @@ def test_a_repair_that_costs_no_field_does_not_wait(stand, pager, options, damag
     assert stand.value() != app.key
 
 
+def test_a_first_key_does_not_wait_for_other_fields(stand):
+    stand.write(more='[[hook]]\non = "published"\ncall = ["true"]\n')
+    stand.sandbox.vault.write(PATH, PASSWORD)
+    assert (stand.call("run", "--once").exit_code, len(stand.issued())) == (0, 1)
+
+
+def test_a_leak_response_compares_no_earlier_versions(stand, pager):
+    app = Application(stand, pager, RESTART)
+    for _ in range(8):
+        app.vault.write(PATH, {})
+    app.run()
+    reads = []
+    for command in ("run --once", "rotate billing-api --compromised --yes"):
+        stand.sandbox.calls.reset()
+        stand.call(*command.split())
+        reads.append(stand.sandbox.calls.count("vault", "GET", f"*/data/{PATH}"))
+    assert reads[1] < 8 < reads[0]
+
+
+@pytest.mark.parametrize("hook", ["", RESTART])
+def test_a_changed_secret_that_still_has_its_key_costs_no_read_for_a_hook(stand, pager, hook):
+    app = Application(stand, pager, hook)
+    app.vault.write(PATH, app.fields | {"FEATURE": "on"})
+    stand.sandbox.calls.reset()
+    assert app.run() == 0
+    assert stand.sandbox.calls.count("vault", "GET", f"*/data/{PATH}") == 2
+
+
 def test_a_secret_that_rotator_created_heals_without_an_additional_write(stand):
     stand.call("run", "--once")
     intents = (event for event in stand.events() if event["phase"] == "intent")
@@ -185,12 +223,16 @@ def test_a_version_that_vault_has_expired_is_written_again(stand, pager):
     assert stand.value() != app.key
 
 
-def test_a_customers_secret_is_written_again(stand):
-    stand.write([], more=GROUP)
+@pytest.mark.parametrize("damage", ["delete", "put"])
+def test_a_customers_secret_is_written_again(stand, damage):
+    stand.write([], more=f'{GROUP}\n[[hook]]\non = "published"\ncall = ["true"]\n')
     assert stand.call("customer", "add", "acme").exit_code == 0
     vault = stand.sandbox.vault
     vault.write("keys/acme", vault.read("keys/acme")["data"] | PASSWORD)
-    vault.delete("keys/acme")
+    if damage == "delete":
+        vault.delete("keys/acme")
+    else:
+        vault.write("keys/acme", {})
     stand.call("run", "--once")
     assert list(vault.read("keys/acme")["data"]) == [FIELD]
 
