@@ -687,7 +687,8 @@ def test_only_forbidden_guardrails_are_a_warning(stand, route, status, options, 
     )
     result = stand.call("selftest", "--yes", *options)
     assert result.exit_code == 0, result.output
-    assert ("may not read guardrails" in result.stderr) is warns
+    for phrase in ("rotations will fail", "may not read guardrails", 'key.guardrail = "none"'):
+        assert (phrase in result.stderr) is warns
 
 
 @pytest.mark.slow
