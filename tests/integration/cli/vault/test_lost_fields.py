@@ -85,6 +85,7 @@ def test_each_command_advises_the_undelete(stand, pager, command):
     output = stand.call(*command.split()).output
     assert "vault kv undelete" in output
     assert "If it was destroyed, write the secret again." in output
+    assert "does not exist yet" not in output
 
 
 def test_a_deleted_version_that_rotator_never_read_waits(stand, pager):
