@@ -94,6 +94,15 @@ def test_a_signal_leaves_the_remaining_keys_alone(stand, old, monkeypatch):
     assert list_working(stand) == working
 
 
+def test_nothing_is_written_without_a_confirmation_or_for_a_disabled_key(stand, old):
+    run(stand, "retire", "shop")
+    stand.write(["shop", "search", "without-ledger"], more=GROUP)
+    before = stand.state()
+    run(stand, "retire", "--all", code=2)
+    run(stand, "retire", "shop")
+    assert stand.state() == before
+
+
 def test_a_key_that_was_enabled_again_is_listed_too(stand, old):
     run(stand, "retire", "--all", "--yes")
     enabled = min(old)
