@@ -98,6 +98,9 @@ def test_a_push_that_is_not_known_to_read_the_key_twice_is_accepted(command, rea
         (f'{SET} -R "it\'s $(basename "$REPO")"', "REPO"),
         (f"{SET} -R `basename ${{REPO%.git}}`", "REPO"),
         ("./push $ROTATOR_API_KEY", "ROTATOR_API_KEY"),
+        (f'{SET} --body "$1"', "$1"),
+        (f'cat > /dev/null; {SET} --body "${{1}}"', "$1"),
+        (f'{SET} --body "$*"', "$*"),
     ],
 )
 def test_a_push_that_expands_a_variable_which_nothing_sets_is_refused(command, name):
@@ -114,11 +117,114 @@ def test_a_push_that_expands_a_variable_which_nothing_sets_is_refused(command, n
         f'eval "$(direnv export bash)"; {SET} -R "$REPO"',
         f'export REPO=a; : "${{ENV:=prod}}"; {SET} -R "$REPO" -e "$ENV"',
         "sh -c 'echo $INNER'",
+        f'REPO=a/b; {SET} -R "$REPO"',
+        f"KEY=$(cat) sh -c '{SET} --body \"$KEY\"'",
+        "OWNER=a REPO=$OWNER/b ./push",
+        f'set -- "$(cat)"; {SET} --body "$1"',
+        './push "$@" "${1:-prod}" "$0"',
     ],
 )
 def test_a_push_whose_variables_are_set_quoted_or_optional_is_accepted(command):
     assert analyze_shell_command(command).commands
     assert not refusal(command)
+
+
+@pytest.mark.parametrize(
+    ("assignment", "command"),
+    [
+        ("KEY=$(cat)", f'{SET} --body "$KEY"'),
+        ("REPO=a/b", f"{SET} -R $REPO"),
+        ("REPO=a/b", f"./login && {SET} -R $REPO"),
+    ],
+)
+def test_an_assignment_before_a_program_does_not_set_the_shells_variable(assignment, command):
+    name = assignment.partition("=")[0]
+    assert f"`export {name}=VALUE; COMMAND`" in refusal(f"{assignment} {command}")
+    assert refusal(f"env {assignment} {command}")
+    assert not refusal(f"export {assignment}; {command}")
+
+
+def test_only_a_push_that_does_not_read_the_key_is_told_how_to():
+    assert "$(cat)" in refusal(f"{SET} --body $KEY")
+    assert "$(cat)" not in refusal(f"{SET} -R $REPO")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        'while read k; do echo "$k" > f; done',
+        'while IFS= read -r k\ndo echo "$k" > f; done',
+        'if read -r k; then echo "$k" > f; fi',
+        f'read -r key && printf %s "$key" | {SET}',
+        f'cd app && {{ read -r key || exit 1; {SET} -b "$key"; }}',
+        f'set -eu; read -r key; {SET} -b "$key"',
+        "ssh web1 'read k && echo $k > f'",
+    ],
+)
+def test_a_push_that_needs_a_newline_after_the_key_is_refused(command):
+    assert "no final newline" in refusal(command)
+    assert "`key=$(cat)`" in refusal(command)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"ssh web1 true && {SET}",
+        f'old=$(ssh web1 hostname); {SET} -b "$(cat)"',
+        f"if ssh -p 22 web1 true; then {SET}; fi",
+        "ssh web1 'mkdir -p app' && ssh web1 'cat > app/key'",
+        f"bash -c 'ssh web1 true; {SET}'",
+    ],
+)
+def test_a_push_in_which_ssh_consumes_the_key_before_its_reader_is_refused(command):
+    assert "`ssh -n`" in refusal(command)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f'{SET} --body "$ROTATOR_KEY"',
+        f'cat > /dev/null; {SET} --body "$ROTATOR_KEY"',
+        f'cd app && printf %s "${{ROTATOR_KEY}}" | {SET}',
+        "heroku config:set KEY=$ROTATOR_KEY",
+        'key=$ROTATOR_KEY; echo "$key" > f',
+    ],
+)
+def test_a_push_that_sends_the_hash_instead_of_the_key_is_refused(command):
+    assert "the key's hash" in refusal(command)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"ssh -n web1 true && ssh web2 true < /dev/null && echo | ssh web3 cat && {SET}",
+        f"ssh -fN -L 1:a:1 web1; ssh -o StdinNull=yes web1 true; ssh web1 true & {SET}",
+        f"{SET} && ssh web1 'systemctl restart app' && ssh web2 true",
+        f'key=$(cat); ssh web1 true && printf %s "$key" | {SET}',
+        f"if a; then ssh web1 ./store; elif b; then {SET}; else {SET}; fi",
+        "ssh web1 'cat > key'",
+        'k=$(cat); echo "$k" | while read -r line; do ./store "$line"; done',
+        f"while read -r host; do ssh $host true; done < hosts; {SET}",
+        f'read -r repo < name && {SET} -R "$repo"',
+        f'set -e; read -r key || true; {SET} -b "$key"',
+        f'{SET} && echo "$ROTATOR_KEY" >> log',
+        './push "$ROTATOR_KEY"',
+        f'cat > /dev/null; {SET} -f "$ROTATOR_FILE"; echo "$ROTATOR_KEY"',
+        f"cat > /dev/null; {SET} -f /srv/store/ci.env",
+    ],
+)
+def test_a_push_that_gets_the_key_despite_ssh_read_or_the_hash_is_accepted(command):
+    assert analyze_shell_command(command).commands
+    assert not refusal(command)
+
+
+@pytest.mark.parametrize(("shell", "is_refused"), [("dash", True), ("bash", False)])
+def test_source_is_refused_only_if_sh_lacks_it(tmp_path, shell, is_refused):
+    (tmp_path / shell).touch(0o755)
+    (tmp_path / "sh").symlink_to(shell)
+    command = f"source ~/deploy.env; {SET} -R $REPO"
+    assert ("`. ./FILE`" in refusal(command, PATH=str(tmp_path))) is is_refused
+    assert not refusal(f"bash -c '{command}'", PATH=str(tmp_path))
 
 
 def test_a_push_may_expand_each_variable_that_a_hook_gets():
