@@ -33,6 +33,13 @@ def test_the_announced_day_is_the_planned_one(stand, command, age, latest):
     assert f'"next_due":"{announced}' in newcomer.rotator("status", "shop", "--json").stdout
 
 
+@pytest.mark.parametrize("path", ["secret/apps", "secret/apps/shop"])
+def test_a_folder_is_not_counted_as_a_secret(stand, path):
+    newcomer = Newcomer(stand.folder, stand.sandbox)
+    stand.sandbox.vault.write("apps/shop", {"KEY": newcomer.make_key()})
+    assert "Reading 1 secret." in newcomer.call(path).output
+
+
 @pytest.mark.parametrize(("age", "is_warned"), [(200, True), (2, False)])
 def test_only_an_early_first_rotation_gets_a_warning(stand, age, is_warned):
     newcomer = Newcomer(stand.folder, stand.sandbox)
