@@ -38,7 +38,7 @@ def test_a_schedule_is_removed_even_if_there_is_no_state(embedded, machine) -> N
 def test_without_state_an_unconfirmed_uninstall_keeps_the_schedule(embedded, machine) -> None:
     embedded.call("service", "install", "--yes")
     result = embedded.call("uninstall")
-    assert (result.exit_code, "the schedule was not removed" in result.stderr) == (0, True)
+    assert (result.exit_code, "nothing was removed" in result.stderr) == (1, True)
     assert find_schedules(embedded.path)
 
 
