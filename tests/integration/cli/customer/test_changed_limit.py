@@ -2,6 +2,7 @@
 
 import pytest
 
+from rotator.adapters.openrouter.issuer import OpenRouterIssuer
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.scenarios.customers import GROUP
 from tests.support.scenarios.existing_keys import run
@@ -37,3 +38,10 @@ def test_a_failed_change_is_retried_and_is_no_success(stand, failures, code, lim
     stand.sandbox.faults.add(fault)
     run(stand, "customer", "set", "acme", "--limit", "5", code=code)
     assert list_limits(stand) == [limit, limit]
+
+
+def test_a_limit_that_does_not_last_fails_the_command(stand, monkeypatch):
+    add_customer(stand, 2)
+    monkeypatch.setattr(OpenRouterIssuer, "set_limit", lambda *_: None)
+    output = run(stand, "customer", "set", "acme", "--limit", "90", code=1)
+    assert "a key may still have its former limit" in output
