@@ -66,6 +66,8 @@ def test_a_reset_ends_the_exemption(stand, key, advance_clock):
     run(stand, "run", "--once")
     assert record_of(stand, key)["limit"] == 50
     assert "not enforced" not in run(stand, "status")
+    (incident,) = stand.document("status")["incidents"]
+    assert "no longer exempt from the limit of $50/month" in incident["detail"]
 
 
 @pytest.mark.slow
