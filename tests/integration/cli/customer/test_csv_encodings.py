@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import re
 from hashlib import sha256
 from io import BytesIO
 
@@ -65,9 +66,20 @@ def test_a_garbled_column_still_stops_the_import(title: str, cell: str, subject:
         assert f"seems to set {subject}," in problem
 
 
-def test_a_list_that_is_too_short_for_a_good_guess_keeps_its_column_of_limits() -> None:
-    (problem,) = parse_errors("member;Budget €\r\nc0;20\r\n")
-    assert "but rotator does not read it" in problem
+@pytest.mark.parametrize(
+    ("encoding", "text"),
+    [
+        ("utf-8", "member;Budget €\r\nc0;20\r\n"),
+        ("utf-8", "member,Prénom\r\n7,€5\r\n"),
+        ("utf-8", "member;Имя\r\nA_b-9;—\r\n"),
+        ("cp1252", "member;fee\n7;€5\n"),
+        ("cp1252", "member\t°C\r\n7\t50\xa0$\r\n7\t$50/month\r\nA_b-9\t€5\r\n"),
+        ("utf-16-le", "member;fee\n7;5\n"),
+    ],
+)
+def test_a_list_that_is_too_short_for_statistics_is_read_exactly(encoding: str, text: str) -> None:
+    records = read_records(text.encode(encoding), {"member"})
+    assert [cells for _, cells in records] == [re.split("[,;\t]", row) for row in text.splitlines()]
 
 
 @pytest.mark.parametrize("title", ["Größe", "Prénom", "存储 quota"])
