@@ -68,9 +68,9 @@ def test_changed_customers_are_skipped_until_the_operator_restores_them(anywhere
     edited = export.replace("acme,active,free", "acme,active,pro").replace(
         "beta,active,free", "beta,active,pro"
     )
-    for options, code in ((["--dry-run"], 0), ([], 3)):
+    for options in (["--dry-run"], []):
         result = load(anywhere, edited, *options)
-        assert (result.exit_code, skipped(result)) == (code, ["acme"])
+        assert (result.exit_code, skipped(result)) == (3, ["acme"])
         assert "0 new, 1 changed, 1 unchanged" in result.stdout
         assert "not in the file" not in result.stdout
         assert "`--ignore-column rotator_revision`" in result.stderr
@@ -85,8 +85,8 @@ def test_an_edit_of_a_current_export_is_applied_and_can_be_repeated(shop: Stand)
     header, *rows = export.splitlines()
     assert header == "member,state,plan,limit,limit_reset,policy,rotator_revision"
     assert all(re.fullmatch(".*,[^\\W\\daeiou]{16}", row) for row in rows)
-    for _ in range(2):
-        result = load(shop, export.replace("suspended", "active"))
+    for options in (["--dry-run"], [], []):
+        result = load(shop, export.replace("suspended", "active"), *options)
         assert result.exit_code == 0
         assert "rotator_revision" not in result.output
     assert listed(shop)["acme"] == "active free"
