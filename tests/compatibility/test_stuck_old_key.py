@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility.history import PREVIOUS
 from tests.support.clock import FIXED_DATE
@@ -56,3 +57,17 @@ def test_alternating_runs_report_a_stuck_key_once(stand, receiver, released):
     run_both(hours=2)
     stand.call("run", "--once")
     assert list_alerts() == alerts
+
+
+@pytest.mark.usefixtures("advance_clock", "instant_sleep")
+def test_the_previous_release_reads_a_liveness_record_with_failures(stand, released):
+    stand.write(policy=POLICY)
+    fault = Fault(kind=FaultKind.ERROR, api="openrouter", method="POST", count=None, status=400)
+    stand.sandbox.faults.add(fault)
+    stand.call("run", "--once")
+    assert stand.sandbox.vault.read(f"rotator/{LIVENESS_DOCUMENT}")["data"]["failures"]
+    stand.sandbox.faults.clear()
+    stand.times.advance(timedelta(hours=1))
+    old = Program(stand, released(PREVIOUS))
+    assert "never run" not in old.run_shifted("status").stdout
+    assert old.run_shifted("run", "--once").returncode == 0
