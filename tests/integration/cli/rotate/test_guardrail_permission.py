@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
@@ -49,6 +51,16 @@ def test_each_command_names_the_permission_once_until_the_opt_out(stand, route):
     output(stand, "run", "--once")
     for command in (("check", "--strict"), ("status",), ("plan",)):
         assert "guardrail" not in output(stand, *command)
+
+
+def test_the_advice_can_be_followed_with_an_inline_key_table(stand):
+    adopt(stand)
+    stand.sandbox.account.withheld.add("/guardrails")
+    config = stand.path.read_text()
+    stand.path.write_text(f"{config}key = {{ limit = 50 }}\n")
+    advice = re.search(r"add `([^`]+)` inside", output(stand, "rotate", "app", code=1))
+    stand.path.write_text(f"{config}key = {{ limit = 50, {advice[1]} }}\n")
+    output(stand, "rotate", "app")
 
 
 @pytest.mark.parametrize("route", FORBIDDEN)
