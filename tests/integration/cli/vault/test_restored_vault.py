@@ -107,6 +107,21 @@ def test_a_customer_whose_suspension_was_repeated_can_be_resumed(stand, on_disab
     assert company.served(CUSTOMER) != company.first[CUSTOMER]
 
 
+@pytest.mark.parametrize("stop", [stop_after_leak, stop_long_ago])
+def test_the_advised_hold_is_not_advised_again_and_its_release_reopens_nothing(stand, stop):
+    company = Company(stand, "rotate")
+    stop(company)
+    company.restore()
+    advice = f"rotator hold {APP}"
+    assert advice in company.do("run --once").output
+    company.do(f"hold {APP} --why stopped", "rotate --all --yes")
+    for command in ("run --once", f"status {APP}"):
+        assert advice not in company.do(command).output
+    assert not company.works(APP)
+    assert advice in company.do(f"release {APP}", "run --once").output
+    assert not company.works(APP)
+
+
 def test_a_leak_response_does_not_wait(stand):
     company = Company(stand, "rotate")
     company.disable(APP)
@@ -184,6 +199,22 @@ def test_a_rollback_to_a_key_from_before_the_restore_needs_its_hash(stand, is_re
     assert (f"rotator rollback {APP} {old[:12]}" in result.output) is is_restored
     company.do(f"rollback {APP} {old[:12]}")
     assert (company.served(APP), company.works(APP)) == (old, True)
+
+
+@pytest.mark.parametrize("is_disable_in_backup", [True, False])
+def test_a_refused_rollback_warns_of_a_leak_and_advises_a_new_key_first(
+    stand, is_disable_in_backup
+):
+    company = Company(stand)
+    company.do(f"rotate {APP}")
+    company.back_up()
+    company.do(f"retire {APP}")
+    if is_disable_in_backup:
+        company.back_up()
+    company.restore()
+    output = " ".join(company.do(f"rollback {APP}").output.split())
+    assert output.index("may have leaked") < output.index(f"`rotator rotate {APP}`")
+    assert output.index(f"`rotator rotate {APP}`") < output.index(f"`rotator rollback {APP} ")
 
 
 def test_a_rollback_to_an_enabled_key_from_before_the_restore_needs_no_hash(stand):
