@@ -132,7 +132,8 @@ def test_a_rollback_is_no_incident_however_often_it_is_repeated(company):
 def test_the_advice_for_a_deleted_secret_restores_its_other_fields_but_not_its_old_key(company):
     old_key = company.fields()[FIELD]
     company.vault(f"vault kv delete {company.path}")
-    company.run("run --once")
+    company.run("run --once", code=3)
+    company.run("rotate billing-api")
     new_key = company.fields()[FIELD]
     assert new_key != old_key
     (incident,) = company.incidents()

@@ -93,6 +93,7 @@ def test_a_deleted_version_that_rotator_never_read_waits(stand, pager):
     app.vault.write(PATH, app.fields | PASSWORD)
     app.vault.delete(PATH)
     assert (app.run(), app.count_keys()) == (3, 1)
+    assert any("may have other fields" in message["body"] for message in pager.messages)
 
 
 def test_a_field_that_is_added_later_is_protected(stand, pager):
@@ -140,7 +141,11 @@ def test_no_hook_restarts_an_application_without_its_other_fields(stand, pager, 
     damage(app.vault)
     assert [app.run() for _ in range(4)] == [3] * 4
     assert sum(cause in message["body"] for message in pager.messages) == 1
-    assert "Restore the fields" in stand.call("status", "billing-api").stdout
+    has_version = cause.startswith("also lost")
+    assert any("vault kv rollback" in message["body"] for message in pager.messages) is has_version
+    status = stand.call("status", "billing-api").stdout
+    assert "Restore the fields" in status
+    assert ("vault kv rollback" in status) is (damage not in (purge, destroy))
     stand.call("rotate", "--all", "--yes")
     assert [key["disabled"] for key in stand.issued().values()] == [False]
     assert not app.mark.exists()
@@ -176,6 +181,16 @@ def test_a_repair_that_costs_no_field_does_not_wait(stand, pager, options, damag
     app.run()
     assert not stand.issued()[stand.served()]["disabled"]
     assert stand.value() != app.key
+
+
+@pytest.mark.parametrize("fields", [{}, PASSWORD])
+def test_the_incident_says_whether_the_deleted_version_had_only_keys(stand, pager, fields):
+    app = Application(stand, pager, fields=fields)
+    app.vault.delete(PATH)
+    stand.call("rotate", "billing-api")
+    output = " ".join(stand.call("status", "billing-api").output.split())
+    assert ("had only keys" in output) is not bool(fields)
+    assert ("other fields are missing" in output) is bool(fields)
 
 
 def test_a_first_key_does_not_wait_for_other_fields(stand):
