@@ -72,6 +72,7 @@ def test_a_shared_key_waits_for_each_target(stand, receiver, pager):
     apps.switch("busy")
     assert apps.run_after(0, 5, 7, 7) == [0] * 4
     assert apps.is_enabled
+    assert "That includes weekly." in stand.call("status", "busy").stdout
     apps.switch("weekly")
     assert apps.run_after(1) == [0]
     assert (apps.is_enabled, receiver.messages) == (False, [])
