@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
@@ -45,6 +47,28 @@ def test_a_customer_gets_the_whole_limit_back(stand):
     patch(stand, acme={})
     spend_with_two_keys(stand, "customers/acme", lambda: key_of(stand, "acme")["hash"])
     assert (stand.call("uninstall", "--yes").exit_code, limits(stand)) == (0, [20, 20])
+
+
+def test_the_keys_of_a_target_that_the_configuration_lacks_get_their_limit_back(stopped):
+    stopped.write(["shop"])
+    assert (stopped.call("uninstall", "--yes").exit_code, limits(stopped)) == (0, [20, 20])
+
+
+@pytest.mark.parametrize(("spent", "names"), [(5, ["shop"]), (20, ["billing-api"])])
+def test_a_limit_that_an_operator_gave_an_old_key_stays(stand, spent, names):
+    account = stand.sandbox.account
+    edit = partial(account.update_key, f"Bearer {stand.sandbox.management_key}")
+    stand.put(stand.make_key())
+    old = stand.served()
+    edit(old, {"limit": 20, "limit_reset": "monthly"})
+    stand.call("run", "--once")
+    account.spend(old, 15)
+    stand.call("rotate", "billing-api")
+    account.spend(stand.served(), spent)
+    edit(old, {"limit": 0})
+    stand.call("run", "--once")
+    stand.write(names)
+    assert (stand.call("uninstall", "--yes").exit_code, limits(stand)) == (0, [0, 20])
 
 
 def test_a_leaked_key_keeps_its_lowered_limit(stopped):
