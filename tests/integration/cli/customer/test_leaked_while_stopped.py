@@ -61,3 +61,13 @@ def test_a_key_at_a_former_path_is_not_called_revoked(stand, leaked):
     run(stand, "rotate", "acme", "--compromised", "--dry-run", code=3)
     result = stand.call("rotate", "acme", "--compromised")
     assert (result.exit_code, f"Not revoked: {leaked[:12]}" in result.output) == (3, True)
+
+
+def test_the_old_key_of_a_target_that_was_just_renamed_is_revoked_too(stand):
+    run(stand, "run", "--once")
+    old = stand.served()
+    run(stand, "rotate", "billing-api")
+    text = stand.path.read_text().replace('name = "billing-api"', 'name = "shop"')
+    stand.path.write_text(text + 'key = { ends = "2020-01-01" }\n')
+    run(stand, "rotate", "shop", "--compromised")
+    assert stand.issued()[old]["disabled"]

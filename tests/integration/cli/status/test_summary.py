@@ -65,6 +65,14 @@ def test_a_run_records_only_a_few_failing_customers(stand, monkeypatch):
     assert record["troubled_customers"] == ["customers/beta"]
 
 
+def test_a_failing_application_is_not_recorded_as_a_customer(stand):
+    stand.write(["billing-api"], more=GROUP)
+    stand.put("a placeholder")
+    run(stand, "run", "--once", code=3)
+    record = stand.sandbox.vault.read(f"rotator/{LIVENESS_DOCUMENT}")["data"]
+    assert "troubled_customers" not in record
+
+
 @pytest.mark.parametrize("max_lookups", [2, 3], ids=["summarized", "observed"])
 def test_a_key_that_was_enabled_after_the_suspension_is_shown(stand, monkeypatch, max_lookups):
     monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", max_lookups)
