@@ -201,6 +201,7 @@ def test_each_view_shows_the_sum_of_the_keys_against_the_whole_amount(stand):
     assert "It has spent $50 of its limit of $50" in text(stand, "spend")
     details = text(stand, "status", "billing-api")
     assert "$50 limit reached. Requests are rejected until 1 January" in details
+    assert "$50/month (set on the key at OpenRouter)" in details
     assert "may stop the new key until 1 January" in text(stand, "rotate", "billing-api")
 
 
