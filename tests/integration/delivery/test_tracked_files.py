@@ -44,6 +44,12 @@ def test_a_tracked_file_gets_the_new_key_only_once_it_has_left_the_index(withhel
     assert (app.key(), app.take_log()) == (app.stand.value(), ["restart"])
 
 
+def test_status_says_that_the_application_of_a_tracked_file_has_its_old_key(withheld):
+    output = withheld.run("status", code=1)
+    assert "an application may still have its old key" in output
+    assert "The served key keeps working" not in output
+
+
 def test_a_file_that_a_filter_encrypts_gets_each_key_without_a_warning(tracked):
     (tracked.folder / ".gitattributes").write_text(".env filter=git-crypt\n")
     git(tracked, "config", "filter.git-crypt.clean", "base64")
