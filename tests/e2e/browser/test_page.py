@@ -8,14 +8,18 @@ from pathlib import Path
 from typing import Any, Literal
 
 import pytest
-from playwright.sync_api import Browser
+from playwright.sync_api import Browser, expect
 
-from rotator.daemon.controller.state import Outage
-from tests.e2e.browser.visits import WIDTHS, serving, visiting
+from rotator.core.spending.thresholds import BudgetUsage
+from rotator.daemon.controller.state import DaemonState, Outage
+from rotator.web import page as page_module
+from tests.e2e.browser.visits import FIND_GREEN, WIDTHS, serving, visiting
 from tests.support.fakes.clock import FakeClock
-from tests.support.samples.builders import DAY, NOW
-from tests.support.samples.fleets import Sample, fleet, with_customers
+from tests.support.samples.builders import DAY, HOUR, NOW
+from tests.support.samples.fleets import Sample, digest, fleet, healthy_snapshot, with_customers
 from tests.support.samples.spending import spending_state
+
+REFRESH_MS = page_module.REFRESH_SECONDS * 1000
 
 FIND_OVERFLOW = """() => {
   const seen = [];
@@ -26,16 +30,6 @@ FIND_OVERFLOW = """() => {
   return seen;
 }"""
 """A script that returns the texts that extend beyond the window."""
-
-FIND_GREEN = """() => [...document.querySelectorAll('main *')].filter(each => {
-  const style = getComputedStyle(each);
-  return [style.color, style.backgroundColor, style.fill].some(color => {
-    const [red, green, blue] = (color.match(/\\d+/g) || []).map(Number);
-    return green > Math.max(red, blue);
-  });
-}).map(each => each.outerHTML)"""
-"""A script that returns the elements whose text, background or fill is green."""
-
 
 DAEMON_PROBLEMS: dict[str, Any] = {
     "key_refused": "openrouter list keys: 401, the management key is not accepted",
@@ -99,6 +93,7 @@ def test_the_spending_and_its_table_fit_the_window(width: str, browser: Browser)
         page.get_by_role("table").wait_for()
         page.wait_for_load_state()
         assert visit.messages == []
+        expect(page.get_by_role("link", name="Hide the table")).to_be_in_viewport()
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         assert page.evaluate(FIND_OVERFLOW) == []
 
@@ -112,7 +107,7 @@ def test_nothing_is_green_while_the_store_is_unavailable(
             serving(FLEETS["thirty-some-wrong"](), outage=outage) as address,
             visiting(browser, address, scheme=scheme, scripts=True) as visit,
         ):
-            assert bool(visit.page.evaluate(FIND_GREEN)) is (outage is None)
+            assert bool(visit.page.locator("main").evaluate(FIND_GREEN)) is (outage is None)
 
 
 def test_problems_are_visible_without_scrolling(browser: Browser) -> None:
@@ -130,7 +125,7 @@ def test_filters_search_and_pagination_work_without_javascript(browser: Browser)
     with serving(FLEETS["thousand"]()) as address, visiting(browser, address) as visit:
         page = visit.page
         page.get_by_role("link", name="Next →").click()
-        assert page.url.endswith("/?page=2")
+        assert page.url.endswith("/?page=2#targets")
         page.locator(".chip", has_text="held").click()
         assert page.url.endswith("/?state=held")
         page.wait_for_load_state()  # a click returns once the next page begins to arrive
@@ -155,32 +150,139 @@ def test_the_content_security_policy_blocks_scripts_and_inline_styles(browser: B
               const made = document.createElement('script');
               made.textContent = 'document.title = "acted"';
               document.head.append(made);
+              const foreign = document.createElement('script');
+              foreign.src = 'data:text/javascript,document.title = "acted"';
+              document.head.append(foreign);
               document.body.setAttribute('style', 'display: none');
             }"""
         )
         assert visit.page.title() != "acted"
         assert visit.page.locator("h1").is_visible()
-        assert any("Content Security Policy" in message for message in visit.messages)
+        assert sum("Content Security Policy" in message for message in visit.messages) == 3
 
 
-def test_the_page_refreshes_itself(browser: Browser) -> None:
+def break_first_target(sample: Sample, state: DaemonState) -> None:
+    first = next(iter(sample.targets.values()))
+    sample.unreachable(first, "vault: no route to host")
+    state.registry.record_report(first, sample.reports[first.name], DAY)
+    state.clock.advance(timedelta(seconds=1))
+
+
+@pytest.mark.parametrize("anchor", ["", "#targets"])
+def test_the_page_refreshes_itself_without_javascript(
+    anchor: str, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(page_module, "REFRESH_SECONDS", 1)
     sample = fleet(2)
-    clock = FakeClock(NOW)
-    state = sample.state(clock)
-    with serving(sample, state) as address:
-        from rotator.web import page as module
+    state = sample.state(FakeClock(NOW))
+    with serving(sample, state) as address, visiting(browser, address + anchor) as visit:
+        assert visit.page.locator("h1").inner_text() == "All 2 targets are healthy"
+        break_first_target(sample, state)
+        visit.page.get_by_text("1 of 2 targets needs attention").wait_for()
 
-        before, module.REFRESH_SECONDS = module.REFRESH_SECONDS, 1
-        try:
-            with visiting(browser, address) as visit:
-                assert visit.page.locator("h1").inner_text() == "All 2 targets are healthy"
-                first = next(iter(sample.targets.values()))
-                sample.unreachable(first, "vault: no route to host")
-                state.registry.record_report(first, sample.reports[first.name], DAY)
-                clock.advance(timedelta(seconds=1))
-                visit.page.get_by_text("1 of 2 targets needs attention").wait_for()
-        finally:
-            module.REFRESH_SECONDS = before
+
+def test_a_refresh_keeps_the_search_text_and_the_focus(browser: Browser) -> None:
+    sample = fleet(60)
+    state = sample.state(FakeClock(NOW))
+    with (
+        serving(sample, state) as address,
+        visiting(browser, address, scripts=True, fake_timers=True) as visit,
+    ):
+        page = visit.page
+        page.get_by_role("searchbox").press_sequentially("bng")
+        page.keyboard.press("ArrowLeft")
+        page.keyboard.press("ArrowLeft")
+        state.reload_error = "a notice appears above the search box"
+        page.clock.fast_forward(REFRESH_MS)
+        expect(page).to_have_title("The last configuration reload failed \N{EN DASH} prod")
+        page.keyboard.type("illi")
+        expect(page.get_by_role("searchbox")).to_have_value("billing")
+
+        page.get_by_role("link", name="Next →").focus()
+        break_first_target(sample, state)
+        page.clock.fast_forward(REFRESH_MS)
+        expect(page.locator("h1")).to_have_text("1 of 60 targets needs attention")
+        expect(page.get_by_role("link", name="Next →")).to_be_focused()
+        expect(page.locator(".card svg.life, .row svg.life")).to_have_count(50)
+        assert visit.messages == []
+
+
+def test_the_page_stops_claiming_health_while_the_daemon_hangs(browser: Browser) -> None:
+    with (
+        serving(fleet(3)) as address,
+        visiting(browser, address, scripts=True, fake_timers=True) as visit,
+    ):
+        page = visit.page
+        expect(page.get_by_role("alert")).to_be_hidden()
+        page.route(address, lambda _: None)  # The request gets no response.
+        with page.expect_request(address):
+            page.clock.fast_forward(REFRESH_MS)
+        page.clock.fast_forward(REFRESH_MS - 5000)
+        expect(page.get_by_role("alert")).to_contain_text("since 2026-06-10 12:00:00 UTC")
+        expect(page.locator("h1")).to_be_hidden()
+        expect(page).to_have_title("This page is out of date")
+        assert page.locator("main").evaluate(FIND_GREEN) == []
+
+        page.unroute(address)
+        page.clock.fast_forward(REFRESH_MS)
+        expect(page.locator("h1")).to_be_visible()
+        expect(page.get_by_role("alert")).to_be_hidden()
+        expect(page).to_have_title("All 3 targets are healthy \N{EN DASH} prod")
+
+
+def test_without_javascript_a_page_expires_within_two_refreshes(browser: Browser) -> None:
+    with serving(fleet(3)) as address, visiting(browser, address) as visit:
+        for age, is_expired in ((REFRESH_MS + 5000, False), (2 * REFRESH_MS, True)):
+            visit.page.evaluate("age => { document.getAnimations()[0].currentTime = age }", age)
+            assert visit.page.get_by_role("alert").is_visible() is is_expired
+            assert visit.page.locator("h1").is_visible() is not is_expired
+
+
+def test_a_phone_shows_the_keys_as_text_and_fits_a_long_search(browser: Browser) -> None:
+    sample = Sample()
+    sample.add(healthy_snapshot(0, age=6 * HOUR))
+    with serving(sample) as address, visiting(browser, address, width="phone") as visit:
+        page = visit.page
+        text = page.locator(".row").inner_text()
+        assert f"{digest('billing-api')[:12]} 6h old" in text
+        assert f"{digest('billing-api before')[:12]} grace until 11 Jun 06:00" in text
+        page.goto(f"{address}?q={'w' * 70}")
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+
+def test_a_click_or_a_search_keeps_a_spenders_figures_in_view(browser: Browser) -> None:
+    sample = with_customers(fleet(3), 120)
+    usage = {name: BudgetUsage(number) for number, name in enumerate(sample.targets)}
+    with serving(sample, budget_usage=usage) as address, visiting(browser, address) as visit:
+        page = visit.page
+        page.locator(".spender").get_by_role("link", name="customers/c1120").click()
+        expect(page.locator(".spender .month")).to_have_text(["$122.00 this month"])
+        expect(page.locator(".spender")).to_be_in_viewport()
+        page.get_by_role("searchbox").fill("BILLING-API")
+        page.get_by_role("button", name="Find").click()
+        expect(page.locator(".spender .month")).to_have_text(["$0.00 this month"])
+
+        page.get_by_role("link", name="Show all", exact=True).click()
+        page.get_by_role("link", name="Show all 123 spenders").click()
+        for _ in range(2):
+            page.get_by_role("navigation", name="Spenders").get_by_text("Next →").click()
+        expect(page.locator(".spender .name")).to_have_text(list(sample.targets)[22::-1])
+
+
+def test_a_chip_lists_what_it_counts_and_the_search_keeps_each_filter(browser: Browser) -> None:
+    with (
+        serving(with_customers(fleet(12, bad=4), 5)) as address,
+        visiting(browser, address) as visit,
+    ):
+        page = visit.page
+        for count in (8, 5):
+            page.get_by_role("link", name=f"{count} ok").click()
+            expect(page.locator(".row")).to_have_count(count)
+        page.goto(f"{address}?why=unavailable")
+        page.get_by_role("searchbox").fill("api")
+        page.get_by_role("button", name="Find").click()
+        expect(page.locator(".filter")).to_contain_text("unavailable “api”")
+        expect(page.locator(".card, .row")).to_have_count(2)
 
 
 def test_the_page_is_accessible_to_screen_readers(browser: Browser) -> None:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from playwright.sync_api import Browser
+from playwright.sync_api import Browser, Request
 
 from rotator.daemon.controller.state import DaemonState
 from rotator.web.app import WebApp
@@ -17,6 +17,15 @@ from tests.support.samples.builders import NOW
 from tests.support.samples.fleets import Sample, sample_recorder
 
 WIDTHS = {"phone": (390, 844), "desktop": (1280, 900)}
+
+FIND_GREEN = """(root) => [...root.querySelectorAll('*')].filter(each => {
+  const style = getComputedStyle(each);
+  return each.checkVisibility() && [style.color, style.backgroundColor, style.fill].some(color => {
+    const [red, green, blue] = (color.match(/\\d+/g) || []).map(Number);
+    return green > Math.max(red, blue);
+  });
+}).map(each => each.outerHTML)"""
+"""A script that returns an element's visible descendants whose text, background or fill is green."""
 
 
 @dataclass(slots=True)
@@ -55,8 +64,9 @@ def visiting(
     width: str = "desktop",
     scheme: Literal["light", "dark"] = "light",
     scripts: bool = False,
+    fake_timers: bool = False,
 ) -> Iterator[Visit]:
-    """Open the page in a window of its own."""
+    """Open the page in a window of its own. With `fake_timers`, `page.clock` moves its time."""
     size = WIDTHS[width]
     context = browser.new_context(
         viewport={"width": size[0], "height": size[1]},
@@ -67,8 +77,17 @@ def visiting(
     visit = Visit(page)
     page.on("console", lambda message: visit.messages.append(message.text))
     page.on("pageerror", lambda error: visit.messages.append(str(error)))
-    page.on("requestfailed", lambda request: visit.messages.append(f"failed: {request.url}"))
+
+    def record_failure(request: Request) -> None:
+        if (
+            request.failure != "net::ERR_ABORTED"
+        ):  # Leaving a page cancels the request for its icon.
+            visit.messages.append(f"failed: {request.url}")
+
+    page.on("requestfailed", record_failure)
     page.on("response", lambda response: visit.statuses.update({response.url: response.status}))
+    if fake_timers:
+        page.clock.install()
     page.goto(address, wait_until="load")
     yield visit
     context.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from html.parser import HTMLParser
 
-VOID = {"meta", "link", "img", "input", "rect", "line"}
+VOID = {"meta", "link", "img", "input", "rect", "line", "wbr"}
 
 
 @dataclass(slots=True)

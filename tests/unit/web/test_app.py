@@ -88,7 +88,7 @@ def test_the_page_has_restrictive_security_headers(clock: FakeClock) -> None:
     policy = headers["Content-Security-Policy"]
     assert policy.startswith("default-src 'none'; style-src 'self'; img-src 'self';")
     assert "unsafe" not in policy
-    assert "script" not in policy
+    assert "; script-src 'self'; connect-src 'self'; " in policy
     assert "frame-ancestors 'none'" in policy
     assert headers["Cache-Control"] == "no-store"
     assert headers["X-Content-Type-Options"] == "nosniff"
