@@ -367,7 +367,7 @@ def test_with_vault_the_command_prints_tables_that_work(user):
     result = stand.call("add", ".env", "--restart", RESTART, "--yes")
     assert (result.exit_code, stand.path.read_text()) == (2, text)
     assert "vault kv put -cas=0 secret/apps/billing" in result.stdout
-    assert "rotator vault-policy" in result.stdout
+    assert "Vault policy:\n\n   rotator check\n" in result.stdout
     stand.put(user.key, "billing")
     tables = result.stdout[result.stdout.index("[[target]]") : result.stdout.index("\n3. ")]
     stand.path.write_text(f"{text}\n{tables}")
