@@ -99,6 +99,21 @@ def test_a_revision_survives_a_spreadsheet_that_changes_ids_and_letter_case(shop
     assert skipped(load(shop, export, "--match-ids")) == ["007", "acme"]
 
 
+def test_a_sort_that_leaves_the_revisions_behind_undoes_nothing(shop: Stand) -> None:
+    header, *rows = customer(shop, "list --csv").replace("free", "pro").splitlines()
+    (acme, first), (beta, second) = (row.rsplit(",", 1) for row in rows)
+    customer(shop, "suspend acme")
+    result = load(shop, f"{header}\n{beta},{first}\n{acme},{second}\n")
+    assert (result.exit_code, skipped(result)) == (3, ["acme"])
+    assert listed(shop) == {"acme": "suspended free", "beta": "active pro"}
+
+
+def test_a_new_customer_does_not_take_the_revision_of_a_similar_id(shop: Stand) -> None:
+    export = customer(shop, "list --csv")
+    assert load(shop, f"{export}ACME,active,pro,,,,\n", "--new-member", "ACME").exit_code == 0
+    assert listed(shop)["ACME"] == "active pro"
+
+
 def test_a_deferred_stop_is_not_undone(shop: Stand) -> None:
     debtors = [f"c{index}" for index in range(5)]
     customer(shop, f"add {' '.join(debtors)} --plan free")
