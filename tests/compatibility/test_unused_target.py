@@ -1,0 +1,29 @@
+"""The previous release ignores and preserves the suspicion about an unused target."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from tests.compatibility.history import PREVIOUS
+from tests.support.clock import skip_sleeps
+from tests.support.releases.stages import Program
+from tests.support.scenarios.existing_keys import run
+from tests.support.scenarios.unused_target import NAME, spend_and_run, start_unused_target
+
+
+@pytest.mark.parametrize("store", ["stand", "embedded"])
+def test_the_previous_release_rotates_a_suspected_target(
+    request, monkeypatch, receiver, released, store
+):
+    stand = request.getfixturevalue(store)
+    skip_sleeps(stand.times, monkeypatch.setattr)
+    key = start_unused_target(stand, to=receiver)
+    assert spend_and_run(stand, key, days=9) == 3
+    old = Program(stand, released(PREVIOUS))
+    for words in (("run", "--once"), ("rotate", NAME), ("audit", "verify")):
+        result = old.run_shifted(*words)
+        assert result.returncode == 0, result.stdout + result.stderr
+    stand.times.advance(timedelta(minutes=1))
+    assert "ever spent" in run(stand, "status", code=3)
