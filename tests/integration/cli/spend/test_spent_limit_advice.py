@@ -93,3 +93,29 @@ def test_a_configured_limit_of_zero_gets_no_advice(stand, advance_clock):
     output = run(stand, "status")
     assert "$0 limit reached" in output
     assert "To raise" not in output
+
+
+@pytest.mark.usefixtures("instant_sleep")
+@pytest.mark.parametrize(("settings", "is_accepted"), [("", True), (MONTHLY, False)])
+def test_leaked_reports_a_spent_limit_only_if_it_stops_the_new_key(
+    stand, monkeypatch, settings, is_accepted
+):
+    hook = '[[hook]]\non = "published"\ncall = ["true"]'  # The delivery needs another reconcile.
+    spend(stand, 20, f"{settings}\n{hook}")
+    monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", stand.value().encode)
+    result = stand.call("leaked", "--yes")
+    stand.call("run", "--once")
+    assert (result.exit_code, is_request_accepted(stand)) == (0, is_accepted)
+    assert ("limit reached" not in " ".join(result.output.split())) == is_accepted
+
+
+def test_a_limit_that_was_raised_as_advised_only_needs_the_next_run(stand):
+    spend(stand, 15, "")
+    stand.call("rotate", "billing-api")
+    stand.sandbox.account.spend(stand.served(), 5)
+    stand.call("run", "--once")
+    assert stand.call("add", "--name", "billing-api", "--limit", "30/month", "--yes").exit_code == 0
+    status = " ".join(stand.call("status").output.split())
+    assert "has not restored the limit that it lowered. Run `rotator run --once`" in status
+    stand.call("run", "--once")
+    assert is_request_accepted(stand)
