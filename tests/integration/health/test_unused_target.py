@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from rotator.engine.observation.key_listing import list_account_keys
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.clock import skip_sleeps
 from tests.support.scenarios.existing_keys import hash_of, run
@@ -45,7 +46,9 @@ def test_a_clue_needs_attention_after_eight_days(
     assert f"{hash_of(key)[:12]}, {clue}" in run(stand, "status", code=3)
     run(stand, "rotate", NAME)
     assert spend_and_run(stand, days=10) == 3  # a pause of the application ends nothing
-    assert len(list_warnings(receiver)) == 1
+    (warning,) = list_warnings(receiver)
+    assert warning.count(FINDING) == 1
+    assert "needs attention (never_used)" in str(receiver.messages)
     assert not pager.messages
 
 
@@ -87,6 +90,10 @@ def correct_field(stand, key):
     run(stand, "retire", NAME, unused)
 
 
+def disable(stand, key):
+    stand.sandbox.account.set_disabled(hash_of(key), disabled=True)
+
+
 def add_target(stand, key):
     table = f'[[target]]\nname = "real"\nsecret = "secret/apps/{NAME}"\nfield = "{REAL_FIELD}"\n'
     stand.path.write_text(stand.path.read_text() + table)
@@ -97,7 +104,7 @@ def add_target(stand, key):
     [
         lambda stand, _: stand.sandbox.account.spend(stand.served(), 0.01),
         lambda stand, _: run(stand, "release", NAME),
-        lambda stand, key: stand.sandbox.account.set_disabled(hash_of(key), disabled=True),
+        disable,
         correct_field,
         add_target,
     ],
@@ -107,9 +114,34 @@ def test_the_next_run_passes_after_the_suspicion_has_ended(stand, receiver, end)
     key = start_unused_target(stand, to=receiver)
     assert spend_and_run(stand, key, days=9) == 3
     end(stand, key)
+    if end is not add_target and end is not disable:  # Only a run looks at the other key.
+        run(stand, "status")
     assert [spend_and_run(stand), spend_and_run(stand)] == [0, 0]
     assert FINDING not in run(stand, "status")
     assert len(list_warnings(receiver)) == 1
+
+
+def test_a_standby_costs_no_read_of_its_secret_while_no_unmanaged_key_spends(
+    stand, receiver, monkeypatch
+):
+    start_unused_target(stand, to=receiver)
+    search = "rotator.engine.unused_targets.find_keys_in_other_fields"
+    monkeypatch.setattr(search, lambda *_: pytest.fail("a needless read"))
+    assert spend_and_run(stand, days=9) == 0
+
+
+def test_an_incomplete_listing_keeps_the_suspicion(stand, receiver, monkeypatch):
+    key = start_unused_target(stand, to=receiver)
+    assert spend_and_run(stand, key, days=9) == 3
+
+    def list_without_key(*arguments):
+        account = list_account_keys(*arguments)
+        del account.keys[hash_of(key)]
+        return account
+
+    reject(stand, api="openrouter", path="*/workspaces")
+    monkeypatch.setattr("rotator.engine.resync.list_account_keys", list_without_key)
+    assert spend_and_run(stand, key) == 3
 
 
 def test_an_unreadable_secret_keeps_the_clue(stand, receiver):
