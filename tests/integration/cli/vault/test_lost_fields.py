@@ -88,6 +88,20 @@ def test_each_command_advises_the_undelete(stand, pager, command):
     assert "does not exist yet" not in output
 
 
+@pytest.mark.parametrize("command", ["check billing-api"])
+def test_no_command_reports_an_outage_after_the_undelete(stand, pager, command):
+    app = Application(stand, pager, RESTART)
+    app.vault.delete(PATH)
+    app.run()
+    app.undelete()
+    result = stand.call(*command.split())
+    output = " ".join(result.output.split())
+    for phrase in ("spent its limit", "no usable key", "is empty", "rotator rotate", "kv rollback"):
+        assert phrase not in output
+    assert result.exit_code == 0, output
+    assert ("has not recorded yet" in output) is command.startswith("check")
+
+
 def test_a_deleted_version_that_rotator_never_read_waits(stand, pager):
     app = Application(stand, pager, fields={})
     app.vault.write(PATH, app.fields | PASSWORD)
