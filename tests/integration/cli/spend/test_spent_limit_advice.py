@@ -2,6 +2,7 @@
 
 import re
 import shlex
+from datetime import timedelta
 
 import pytest
 
@@ -119,3 +120,16 @@ def test_a_limit_that_was_raised_as_advised_only_needs_the_next_run(stand):
     assert "has not restored the limit that it lowered. Run `rotator run --once`" in status
     stand.call("run", "--once")
     assert is_request_accepted(stand)
+
+
+@pytest.mark.usefixtures("instant_sleep")
+@pytest.mark.parametrize(("hours", "is_accepted"), [(0, False), (48, True)])
+def test_check_reports_rejected_requests_only_if_the_key_is_stopped(stand, hours, is_accepted):
+    spend(stand, 15, "")
+    stand.call("rotate", "billing-api")
+    stand.sandbox.account.spend(stand.served(), 5)
+    stand.times.shift += timedelta(hours=hours)
+    stand.call("run", "--once")
+    check = " ".join(stand.call("check", "billing-api").output.split())
+    assert "billing-api has spent $20 of $20" in check
+    assert ("requests are rejected" not in check) == is_request_accepted(stand) == is_accepted
