@@ -116,6 +116,13 @@ groups:
           summary: OpenRouter credits are exhausted
           description: OpenRouter rejects the requests of all applications until you buy credits.
           runbook_url: docs/runbook.md#rotatorcreditended
+      - alert: RotatorBudgetSpent
+        expr: rotator_problems{kind="budget_spent"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The budget of an OpenRouter workspace is spent
+          description: OpenRouter rejects the requests of all keys in the workspace until the budget resets or is raised.
+          runbook_url: docs/runbook.md#rotatorbudgetspent
       - alert: RotatorKeyChangesEnding
         expr: rotator_account_changes_share >= 0.8
         labels: {severity: warning}

@@ -34,6 +34,7 @@ RELATED = {
     "GET /activity",
     "GET /credits",
     "GET /workspaces",
+    "GET /workspaces/{workspace_ref}/budgets",
     "GET /byok",
     "GET /byok/{id}",
     "PATCH /byok/{id}",

@@ -75,6 +75,25 @@ def test_the_sdk_sees_its_own_key_and_the_credits(sdk: OpenRouter, sandbox: Sand
     assert sdk.credits.get_credits().data.total_usage == 0
 
 
+def test_the_sdk_lists_the_budgets_of_a_workspace(sdk: OpenRouter, sandbox: Sandbox) -> None:
+    account = sandbox.account
+    workspace = account.add_workspace("Production", "production")
+    account.budgets += [
+        Budget("workspace", workspace, 2, "daily", include_byok=True),
+        Budget("workspace", workspace, 90, include_byok=True),
+        Budget("workspace_default_key", workspace, 1),
+    ]
+    listed = sdk.workspaces.list_budgets(workspace_ref="production")
+    assert [(row.workspace_id, row.limit_usd, row.reset_interval) for row in listed.data] == [
+        (workspace, 2, "daily"),
+        (workspace, 90, None),
+    ]
+    assert listed.include_byok_in_budgets is True
+    assert sdk.workspaces.list_budgets(workspace_ref=account.default_workspace).data == []
+    with pytest.raises(errors.NotFoundResponseError):
+        sdk.workspaces.list_budgets(workspace_ref="unknown")
+
+
 def test_the_sdk_reads_which_budget_blocks_a_key(sdk: OpenRouter, sandbox: Sandbox) -> None:
     created = sdk.api_keys.create(name="mine", limit=3, external={"user": "u1"})
     sandbox.account.budgets.append(Budget("workspace", created.data.workspace_id, 2, "daily"))

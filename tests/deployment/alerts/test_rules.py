@@ -112,6 +112,11 @@ CASES = [
         184, 178,
     ),
     Case("RotatorCreditEnded", {f"rotator_account_credit_ended{{{INSTANCE}}}": "0x10 1x6000"}, 12, 10),
+    Case(
+        "RotatorBudgetSpent",
+        {f'rotator_problems{{kind="budget_spent",{INSTANCE}}}': "0x10 1x6000"},
+        12, 10, {**LABELS, "kind": "budget_spent"},
+    ),
     Case("RotatorKeyChangesEnding", {f"rotator_account_changes_share{{{INSTANCE}}}": "0x10 0.9x6000"}, 12, 9),
     Case("RotatorAuditFailing", {f"rotator_audit_failing{{{INSTANCE}}}": "0x10 1x6000"}, 17, 14),
     Case("RotatorReloadFailing", {f"rotator_config_reload_failing{{{INSTANCE}}}": "1x6000"}, 16, 14),

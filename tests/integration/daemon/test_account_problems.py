@@ -15,6 +15,7 @@ from rotator.core.model.account_problems import ProblemKind
 from rotator.daemon import notifications
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter import Budget
 from rotator.sandbox.server import Sandbox
 from tests.support.daemon.harness import count_problems, running, wait_until_resynced, web_views
 from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
@@ -67,6 +68,18 @@ def leave_credits(amount):
     return spend_on_a_deleted_key
 
 
+def spend_budget(stand):
+    account = stand.sandbox.account
+    account.budgets.append(Budget("workspace", account.default_workspace, 5))
+    spend(stand, 5)
+
+
+def spend_exempt_budget(stand):
+    stand.write(policy='every = "365d"')
+    configure(stand, f"key = {{ notify_at = [] }}\n{NOTIFY}")
+    spend_budget(stand)
+
+
 def let_management_key_expire(stand):
     stand.sandbox.account.add_management_key(
         stand.sandbox.management_key, expires_at=stand.times() + 4 * DAY
@@ -106,6 +119,11 @@ ROWS = {
         EVERYWHERE,
     ),
     ProblemKind.CREDITS_EXHAUSTED: (leave_credits(0), "credits are exhausted", f"{EVERYWHERE} run"),
+    ProblemKind.BUDGET_SPENT: (
+        spend_budget,
+        "workspace's budget is spent",
+        "notification page systemd status",
+    ),
     ProblemKind.CREDITS_LOW: (leave_credits(120), "will run out within a week", EVERYWHERE),
     ProblemKind.CREDENTIAL_EXPIRING: (
         let_management_key_expire,
@@ -116,6 +134,11 @@ ROWS = {
         fail_the_rule,
         "not fully applied",
         "notification page systemd status run",
+    ),
+    ProblemKind.EXEMPT_BUDGET_SPENT: (
+        spend_exempt_budget,
+        "with exempt targets is spent",
+        "notification page systemd status",
     ),
     ProblemKind.KEY_DISABLED: (
         reach_limit_under_rule,

@@ -57,6 +57,9 @@ class SandboxIssuer:
     def list_workspaces(self) -> dict[str, Workspace]:
         return {}
 
+    def list_budgets(self, workspace: str) -> tuple[()]:
+        return ()
+
     def get(self, key_hash: str) -> IssuedKey | None:
         def get() -> IssuedKey | None:
             try:

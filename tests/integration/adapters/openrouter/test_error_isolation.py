@@ -44,6 +44,7 @@ CALLS: dict[str, Callable[[OpenRouterIssuer], object]] = {
     "create": lambda issuer: issuer.create(NewKeySpec(name="a key")),
     "list": lambda issuer: issuer.list_keys("w"),
     "workspaces": lambda issuer: issuer.list_workspaces(),
+    "budgets": lambda issuer: issuer.list_budgets("w"),
     "credits": lambda issuer: issuer.credit(),
     "activity": lambda issuer: issuer.activity(HASH),
     "get": lambda issuer: issuer.get(HASH),

@@ -44,6 +44,7 @@ def call_every_method(stand: Stand, issuer: OpenRouterIssuer) -> None:
         "create": [(NewKeySpec("another"),)],
         "list_keys": [(None,)],
         "list_workspaces": [()],
+        "list_budgets": [(workspace,)],
         "get": [(new,)],
         "whoami": [(minted.secret,)],
         "whoami_management": [()],

@@ -42,6 +42,7 @@ READ_CHECKS = {
     "log_allowlists": "/observability/destinations",
     "policy_listing": "/guardrails/policies/moderation",
     "workspace_listing": "/workspaces",
+    "budgets": "/workspaces/*/budgets",
     "credits": "/credits",
     "activity": "/activity",
 }
@@ -148,7 +149,7 @@ def test_by_default_only_the_free_router_is_called_and_the_plan_says_so(stand: S
         "zero_limit_blocks", "key_creator", "listing_page_size", "other_workspace_key",
     }  # fmt: skip
     assert "call openrouter/free up to 2 times" in " ".join(result.stderr.split())
-    assert "27 passed, 0 failed, 4 skipped; 7 test keys created and deleted." in result.stdout
+    assert "28 passed, 0 failed, 4 skipped; 7 test keys created and deleted." in result.stdout
     assert stand.sandbox.calls.count("openrouter", path="*/completions") == 2
     assert {key["usage"] for key in throwaway_keys(stand)} == {0}
 
@@ -381,7 +382,7 @@ def test_differences_that_a_rotation_tolerates_fail_no_check(stand: Stand) -> No
         "/guardrails/*",
         "/byok",
         "/observability/*",
-        "/workspaces",
+        "/workspaces*",
         "/credits",
         "/activity",
     ):
@@ -400,7 +401,7 @@ def test_a_read_only_key_fails_and_shows_whether_check_would_notice(stand: Stand
         "management_key_lookup",
         "error_format",
         "permission_probe",
-        *(READ_CHECKS.keys() - {"policy_listing"}),
+        *(READ_CHECKS.keys() - {"policy_listing", "budgets"}),
     }
 
 
