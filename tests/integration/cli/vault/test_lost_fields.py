@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.notifications import configure_lists
 from tests.support.scenarios.customers import GROUP
 from tests.support.stand import FIELD, QUICK
@@ -88,7 +89,7 @@ def test_each_command_advises_the_undelete(stand, pager, command):
     assert "does not exist yet" not in output
 
 
-@pytest.mark.parametrize("command", ["check billing-api"])
+@pytest.mark.parametrize("command", ["check billing-api", "status", "status billing-api", "plan"])
 def test_no_command_reports_an_outage_after_the_undelete(stand, pager, command):
     app = Application(stand, pager, RESTART)
     app.vault.delete(PATH)
@@ -100,6 +101,15 @@ def test_no_command_reports_an_outage_after_the_undelete(stand, pager, command):
         assert phrase not in output
     assert result.exit_code == 0, output
     assert ("has not recorded yet" in output) is command.startswith("check")
+
+
+def test_status_needs_no_permission_to_read_an_emptied_secret(stand, pager):
+    app = Application(stand, pager, RESTART)
+    app.vault.write(PATH, {})
+    app.run()
+    path = f"*/data/{PATH}"
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, status=403, path=path, count=None))
+    assert "Restore the fields" in stand.call("status", "billing-api").stdout
 
 
 def test_a_deleted_version_that_rotator_never_read_waits(stand, pager):
