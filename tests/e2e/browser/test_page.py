@@ -238,6 +238,12 @@ def test_without_javascript_a_page_expires_within_two_refreshes(browser: Browser
             assert visit.page.locator("h1").is_visible() is not is_expired
 
 
+def test_each_part_of_the_legend_fits_one_line_on_a_desktop(browser: Browser) -> None:
+    with serving(fleet(1)) as address, visiting(browser, address) as visit:
+        entries = visit.page.locator(".legend li").all()
+        assert len({entry.bounding_box()["y"] for entry in entries}) == 2
+
+
 def test_a_phone_shows_the_keys_as_text_and_fits_a_long_search(browser: Browser) -> None:
     sample = Sample()
     sample.add(healthy_snapshot(0, age=6 * HOUR))
