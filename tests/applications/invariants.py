@@ -26,6 +26,9 @@ from tests.support.engine.incidents import CUT_OFF, UNUSED_SUCCESSOR, classify_i
 DEADLINE = timedelta(days=4 + 7)
 """The grace period that `add` writes, and the default drain deadline."""
 
+IDLE_DEADLINE = timedelta(days=35)
+"""The deadline of a key that has spent, as long as no newer key has."""
+
 SECOND_READING = timedelta(days=2)
 """How soon a run must disable a key that lacked only a second reading, or ask for attention."""
 
@@ -234,6 +237,8 @@ class Checker:
                 if now - self._waiting_since.setdefault(key, now) > DEADLINE:
                     self._report("`remove` retires the keys that it says", key_hash(key)[:12])
                 continue
+            if now - replaced_at <= IDLE_DEADLINE and self._awaits_paid_request(key):
+                continue
             code, document = status()
             problems = [row for row in document["targets"] if row["state"] != "ok"]
             reported = json.dumps(document | {"targets": problems})
@@ -243,6 +248,21 @@ class Checker:
             elif not self._waits_for_next_run(key, document):
                 detail = f"{key_hash(key)[:12]}, replaced {now - replaced_at} ago"
                 self._report("no old key works past its deadline unreported", detail)
+
+    def _awaits_paid_request(self, key: str) -> bool:
+        """Return whether an old key has spent, and no later key of rotator has since its drain began.
+
+        A pasted key's total may be from before it was served, so it need not end the wait.
+        """
+        secret, keys = next(item for item in self._old_keys.items() if key in item[1])
+        newer = [*keys[keys.index(key) + 1 :], self._served[secret]]
+        records = map(self._machine.look_up, newer)
+        has_switched = any(
+            datetime.fromisoformat(record["last_used_at"]) > self._replaced_at[key]
+            for record in records
+            if record["usage"] and record["name"] != "console"
+        )
+        return bool(self._machine.look_up(key)["usage"]) and not has_switched
 
     def _waits_for_next_run(self, key: str, document: dict) -> bool:
         """Return whether `status` names the key in a finding, for no longer than a reading takes."""
