@@ -43,6 +43,7 @@ EXEMPTIONS = {
     ProblemKind.UNUSUAL_SPENDING: "The spending may be legitimate, and no fix then ends the alert.",
     ProblemKind.LIMIT_NOT_ENFORCED: "The key is exempt on purpose, and its rotation ends that.",
     ProblemKind.RULE_CHANGES: "It reports completed work.",
+    ProblemKind.EXEMPT_BUDGET_SPENT: "`notify_at` says that its targets may reach their limits.",
 }
 """The kinds of problems that are only notified, and why they have no rule."""
 

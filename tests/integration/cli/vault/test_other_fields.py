@@ -188,11 +188,11 @@ def test_a_missing_secret_is_told_from_a_missing_field(stand, command, has_moved
     if has_moved:
         succeed(stand, "run", "--once")
     edit(stand, PATH, "apps/typo")
-    assert "the secret secret/apps/typo does not exist" in stand.call(command).output
+    assert "secret secret/apps/typo does not exist" in stand.call(command).output
     stand.sandbox.vault.write("apps/typo", {"password": "unrelated"})
     assert f"exists, but its field {FIELD} is missing" in stand.call(command).output
     stand.put(stand.make_key(), "typo")
-    assert "the secret secret/apps/typo" not in stand.call(command).output
+    assert "secret secret/apps/typo" not in stand.call(command).output
 
 
 @pytest.mark.parametrize("options", [(), ("--force",)])
