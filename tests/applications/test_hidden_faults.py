@@ -1,10 +1,11 @@
-"""With a real Vault, faults that leave the application working are still reported."""
+"""With a real Vault, faults that no failed command reveals are still reported."""
 
 from __future__ import annotations
 
 from contextlib import ExitStack
 
-from tests.applications.drill import RunsWithVault
+from rotator.sandbox.openrouter import Budget, key_hash
+from tests.applications.drill import DaemonWithVault, RunsWithVault
 
 DAY = 24 * 3600
 
@@ -43,3 +44,22 @@ def test_a_mistyped_field_needs_attention_until_it_is_released(tmp_path, receive
         drill.follow(warning, after="on purpose")
         drill.run("run", "--once")
         drill.run("status")
+
+
+def test_the_daemon_reports_a_spent_budget_once_until_it_is_removed(tmp_path, receiver, real_vault):
+    with ExitStack() as stack:
+        drill = DaemonWithVault(stack, tmp_path, receiver, real_vault)
+        account = drill.account
+        account.budgets.append(Budget("workspace", account.default_workspace, 5))
+        drill.start("shop")
+        runaway = key_hash(drill.create_key())
+        account.spend(runaway, 5)
+        drill.wait(300)
+        account.set_deleted(runaway)
+        drill.wait(300)
+        assert drill.machine.rotator("status", "shop").exit_code == 3
+        drill.run("run", "--once")
+        account.budgets.clear()
+        drill.wait(120)
+        drill.run("status")
+    assert sum("budget is spent" in text for text in drill.notifications) == 1
