@@ -20,3 +20,16 @@ def test_what_is_unchecked_or_not_good_is_a_note(stand, fault):
         "^ok .*(not checked|not run|never|should not)", result.stdout, re.MULTILINE
     )
     assert re.search("^ok    management key", result.stdout, re.MULTILINE)
+
+
+@pytest.mark.parametrize(
+    ("events", "advice"),
+    [
+        (["published"], "`rotator deliver NAME` runs them"),
+        (["before_disable"], "they run only before an old key is disabled"),
+        (["published", "before_disable"], "`rotator deliver NAME` runs only the `published` hooks"),
+    ],
+)
+def test_deliver_is_advised_only_for_the_hooks_that_it_runs(stand, events, advice):
+    stand.write(more="".join(f'[[hook]]\non = "{event}"\ncall = ["true"]\n' for event in events))
+    assert f"not run by this check; {advice}" in " ".join(stand.call("check").stdout.split())
