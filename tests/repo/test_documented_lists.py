@@ -39,7 +39,7 @@ def test_the_generated_tables_are_up_to_date_and_a_manual_edit_is_detected(tmp_p
     page = Path(shutil.copytree(DOCS, tmp_path / "docs")) / "reasons.md"
     text = page.read_text(encoding="utf-8")
     assert find_outdated_files(page.parent) == {}
-    page.write_text(text.replace("damaged", "lost"), encoding="utf-8")
+    page.write_text(text.replace("damaged", "lost", 1), encoding="utf-8")
     assert find_outdated_files(page.parent) == {page: text}
 
 
@@ -118,12 +118,12 @@ def test_every_signal_is_listed() -> None:
 
 
 def test_every_stage_of_an_old_key_is_listed() -> None:
-    documented = first_column(part("docs/old-keys.md", "An old key is in one of these stages:\n\n"))
+    documented = first_column(part("docs/reasons.md", "An old key is in one of these stages:\n\n"))
     assert sorted(documented) == sorted(RetirementStage)
 
 
 def test_every_finding_of_audit_verify_is_listed() -> None:
-    assert first_column(part("docs/audit.md", "| finding |")) == set(AuditFindingKind)
+    assert first_column(part("docs/reasons.md", "| finding |")) == set(AuditFindingKind)
 
 
 @pytest.mark.parametrize(
