@@ -17,9 +17,9 @@ from rotator.adapters.clock import SystemClock
 from rotator.adapters.embedded.database import DATABASE_NAME, Database
 from rotator.adapters.embedded.files import StoreDirectory
 from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
-from rotator.adapters.embedded.store import EmbeddedSettings
 from rotator.adapters.embedded.transfer import MovingStore
 from rotator.adapters.vault import VaultLedgerStore, VaultSecretStore
+from rotator.config.schema import StoreConfig
 from rotator.core.model.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.errors import TransientError
@@ -326,7 +326,9 @@ def test_a_store_on_which_rotator_has_not_run_yet_moves_to_a_directory_but_not_t
     key, new = embedded.make_key(), embedded.folder / "new"
     embedded.put(key)
     twin = vault_twin(embedded)
-    with closing(MovingStore(EmbeddedSettings(embedded.store, 5), SystemClock(), ())) as store:
+    with closing(
+        MovingStore(StoreConfig.model_construct(path=embedded.store), SystemClock(), ())
+    ) as store:
         store.database.directory.create_file_if_missing(DATABASE_NAME)
         store.import_edits(["secret/apps/billing-api"])  # This is what `init` leaves behind.
     assert "run --once" in run(embedded, "store", "move-to-vault", twin.path, "--yes", code=2)
@@ -358,7 +360,9 @@ def test_a_read_only_command_records_a_manual_edit_and_leaves_the_file_alone(emb
     embedded.file().write_bytes(edited)
     new = embedded.folder / "new"
     run(embedded, *(new if word == "new" else word for word in command.split()))
-    with closing(MovingStore(EmbeddedSettings(embedded.store, 5), SystemClock(), ())) as store:
+    with closing(
+        MovingStore(StoreConfig.model_construct(path=embedded.store), SystemClock(), ())
+    ) as store:
         assert list(store.list_files().values()) == [edited]
     assert embedded.file().read_bytes() == edited
     assert not new.exists()
