@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from rotator.adapters.logs import tag_reason
 from rotator.core.formatting import capitalize_first, format_age
-from rotator.core.model.alerts import classify_outage
+from rotator.core.monitoring.alerts import classify_outage
 from rotator.daemon.controller.state import DaemonState, Outage
 from rotator.errors import OutcomeUnknownError, ServiceError, TransientError, UnauthorizedError
 

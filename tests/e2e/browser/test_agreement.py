@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 from playwright.sync_api import Browser, Locator, Page
 
-from rotator.core.model.incidents import INCIDENTS_DOCUMENT, Incident, encode_incidents
+from rotator.core.monitoring.incidents import INCIDENTS_DOCUMENT, Incident, encode_incidents
 from rotator.daemon import account_watch
 from tests.e2e.browser.visits import FIND_GREEN, serving, visiting
 from tests.support.daemon.harness import running, wait_until_resynced

@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.notify import Notifier
-from rotator.core.model.account_problems import ProblemKind
+from rotator.core.monitoring.account_problems import ProblemKind
 from rotator.daemon import notifications
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind

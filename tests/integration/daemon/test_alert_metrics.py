@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.logs import is_not_already_logged
-from rotator.core.model.credential_expiry import ExpiringCredential
+from rotator.core.monitoring.credential_expiry import ExpiringCredential
 from rotator.daemon.alerts import collect_audit_alerts
 from rotator.daemon.jobs import Job, Trigger
 from rotator.daemon.loop import Daemon

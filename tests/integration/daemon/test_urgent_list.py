@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from rotator.adapters.notify import Notifier
-from rotator.core.model.alerts import Alert, AlertSet, AlertSeverity
-from rotator.core.model.credential_expiry import report_management_key
+from rotator.core.monitoring.alerts import Alert, AlertSet, AlertSeverity
+from rotator.core.monitoring.credential_expiry import report_management_key
 from rotator.daemon.alert_dispatcher import AlertDispatcher
 from rotator.engine.storage.alert_record import find_undelivered_alert
 from rotator.secret import Secret

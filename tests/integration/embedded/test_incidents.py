@@ -12,7 +12,7 @@ import pytest
 from rotator.adapters.embedded import files
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.versions import Versions
-from rotator.core.model.incidents import INCIDENT_RETENTION
+from rotator.core.monitoring.incidents import INCIDENT_RETENTION
 from rotator.errors import STORE, TransientError
 from tests.support.stand import FIELD
 

@@ -9,7 +9,7 @@ from rotator.adapters.openrouter.activity import parse_activity
 from rotator.adapters.openrouter.errors import OpenRouterResponse
 from rotator.adapters.openrouter.keys import KeyParser
 from rotator.core.keys.model import SpendCounters
-from rotator.core.model.account_problems import AccountProblem, AccountReport, ProblemKind
+from rotator.core.monitoring.account_problems import AccountProblem, AccountReport, ProblemKind
 from rotator.core.spending.account import summarize_account
 from rotator.core.spending.accounting import advance_usage
 from rotator.core.spending.activity import build_activity_report

@@ -11,8 +11,8 @@ import pytest
 
 from docs.tables import load_alert_rules
 from rotator.config.schema import MAX_HEARTBEAT_INTERVAL
-from rotator.core.model.account_problems import ProblemKind
-from rotator.core.model.own_problems import OwnProblemKind
+from rotator.core.monitoring.account_problems import ProblemKind
+from rotator.core.monitoring.own_problems import OwnProblemKind
 from rotator.web.metrics import METRIC_DEFINITIONS
 from tests.support.paths import ROOT
 

@@ -8,9 +8,14 @@ import re
 import pytest
 
 from rotator.core.keys.model import IssuedKey
-from rotator.core.model.account_problems import AccountProblem, AccountReport, ProblemKind, View
-from rotator.core.model.health import Attempt
-from rotator.core.model.own_problems import OwnProblemKind
+from rotator.core.monitoring.account_problems import (
+    AccountProblem,
+    AccountReport,
+    ProblemKind,
+    View,
+)
+from rotator.core.monitoring.health import Attempt
+from rotator.core.monitoring.own_problems import OwnProblemKind
 from rotator.daemon.controller.state import Outage
 from rotator.web.app import WebApp, WebRequest
 from tests.support.fakes.clock import FakeClock

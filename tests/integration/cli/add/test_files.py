@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.config import load
-from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
+from rotator.core.monitoring.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.add import state
 from tests.support.stand import Stand

@@ -8,7 +8,7 @@ import pytest
 import requests
 
 from rotator.adapters.notify import Notifier, send_to_url
-from rotator.core.model.alerts import AlertSeverity, NotificationType
+from rotator.core.monitoring.alerts import AlertSeverity, NotificationType
 from rotator.secret import Secret
 from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch, spend
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
+from rotator.core.monitoring.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 
 NAME = "billing-api"

@@ -10,7 +10,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.liveness import LastRun
+from rotator.core.monitoring.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.services.common import root_files
 from rotator.services.schedule.install import Program

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from rotator.adapters import notify
-from rotator.core.model.health import Health
+from rotator.core.monitoring.health import Health
 from rotator.daemon.ping import PING_INTERVAL_SECONDS, PingJob
 from rotator.secret import Secret
 from tests.support.docs.guides import blocks

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.liveness import LastRun
+from rotator.core.monitoring.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.sandbox.demo.story import NEXT_STEPS
 from tests.support.docs.guides import blocks

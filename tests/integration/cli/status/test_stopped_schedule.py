@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
+from rotator.core.monitoring.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from tests.support.scenarios.unmanaged import make_key
 

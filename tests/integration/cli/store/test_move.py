@@ -20,7 +20,7 @@ from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
 from rotator.adapters.embedded.transfer import MovingStore
 from rotator.adapters.vault import VaultLedgerStore, VaultSecretStore
 from rotator.config.schema import StoreConfig
-from rotator.core.model.liveness import LastRun
+from rotator.core.monitoring.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.errors import TransientError
 from rotator.ports import LedgerRecord

@@ -6,7 +6,7 @@ import re
 from datetime import timedelta
 from unittest.mock import patch
 
-from rotator.core.model.account_problems import AccountReport
+from rotator.core.monitoring.account_problems import AccountReport
 from rotator.core.reasons import Reason
 from rotator.daemon.alerts import collect_alerts
 from rotator.engine.fleet.trackers import MissingKeyTracker

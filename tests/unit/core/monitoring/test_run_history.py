@@ -7,7 +7,7 @@ from itertools import accumulate
 
 import pytest
 
-from rotator.core.model.run_history import RunHistory
+from rotator.core.monitoring.run_history import RunHistory
 from tests.support.samples.builders import NOW
 
 

@@ -1,0 +1,1 @@
+"""What operators are told about rotator and the account: alerts, problems, health and liveness."""
