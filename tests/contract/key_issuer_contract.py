@@ -13,7 +13,7 @@ from rotator.core.keys.attachments import LISTABLE_KINDS, Attachment, Attachment
 from rotator.core.keys.guardrail_policies import PolicyAssignment, find_policy_types_in_use
 from rotator.core.keys.model import KeyLimit, KeyTag, NewKeySpec
 from rotator.errors import OutcomeUnknownError, RejectedError, TransientError, UnauthorizedError
-from rotator.ports import KeyIssuer, MintedKey
+from rotator.ports import CreatedKey, KeyIssuer
 from rotator.secret import Secret
 
 UNKNOWN_HASH = "ab" * 32
@@ -117,7 +117,7 @@ def new_name() -> str:
     return f"contract {uuid.uuid4()}"
 
 
-def create_key(bench: KeyIssuerBench, workspace: str | None = None) -> MintedKey:
+def create_key(bench: KeyIssuerBench, workspace: str | None = None) -> CreatedKey:
     return bench.issuer.create(NewKeySpec(name=new_name(), workspace_id=workspace))
 
 
@@ -136,9 +136,9 @@ class KeyIssuerContract:
         raise NotImplementedError
 
     def test_a_new_key_is_named_by_the_digest_of_its_plaintext(self, bench: KeyIssuerBench) -> None:
-        minted = create_key(bench)
-        assert minted.key.hash == minted.secret.sha256()
-        assert minted.key.disabled is False
+        created = create_key(bench)
+        assert created.key.hash == created.secret.sha256()
+        assert created.key.disabled is False
 
     def test_a_new_key_has_what_was_asked_for(self, bench: KeyIssuerBench) -> None:
         workspace = bench.workspace()
@@ -265,12 +265,12 @@ class KeyIssuerContract:
         assert listed_keys(bench) == set()
 
     def test_a_key_is_disabled_and_enabled_again(self, bench: KeyIssuerBench) -> None:
-        minted = create_key(bench)
+        created = create_key(bench)
         for disabled in (True, True, False, False):
-            key = bench.issuer.set_disabled(minted.key.hash, disabled)
+            key = bench.issuer.set_disabled(created.key.hash, disabled)
             assert key.disabled is disabled
-            assert key.hash == minted.key.hash
-            assert bench.issuer.get(minted.key.hash) == key
+            assert key.hash == created.key.hash
+            assert bench.issuer.get(created.key.hash) == key
 
     def test_a_key_that_never_was_cannot_be_disabled(self, bench: KeyIssuerBench) -> None:
         with pytest.raises(RejectedError) as caught:
@@ -403,11 +403,11 @@ class KeyIssuerContract:
         assert listed_keys(bench) == {first}
 
     def test_a_deleted_key_is_gone(self, bench: KeyIssuerBench) -> None:
-        minted = create_key(bench)
-        bench.issuer.delete(minted.key.hash)
-        assert bench.issuer.get(minted.key.hash) is None
+        created = create_key(bench)
+        bench.issuer.delete(created.key.hash)
+        assert bench.issuer.get(created.key.hash) is None
         assert listed_keys(bench) == set()
-        assert bench.issuer.whoami(minted.secret) is None
+        assert bench.issuer.whoami(created.secret) is None
 
     def test_to_delete_what_is_gone_is_to_delete_it(self, bench: KeyIssuerBench) -> None:
         gone, never = create_key(bench).key.hash, UNKNOWN_HASH
@@ -418,17 +418,17 @@ class KeyIssuerContract:
 
     def test_a_key_says_of_itself_whether_it_works(self, bench: KeyIssuerBench) -> None:
         expiry = (bench.now + timedelta(hours=1)).replace(microsecond=0)
-        minted = bench.issuer.create(NewKeySpec(name=new_name(), expires_at=expiry))
-        caller = bench.issuer.whoami(minted.secret)
+        created = bench.issuer.create(NewKeySpec(name=new_name(), expires_at=expiry))
+        caller = bench.issuer.whoami(created.secret)
         assert caller is not None
         assert caller.is_management_key is False
         assert caller.expires_at == expiry
-        bench.issuer.set_disabled(minted.key.hash, True)
-        assert bench.issuer.whoami(minted.secret) is None
-        bench.issuer.set_disabled(minted.key.hash, False)
-        assert bench.issuer.whoami(minted.secret) is not None
+        bench.issuer.set_disabled(created.key.hash, True)
+        assert bench.issuer.whoami(created.secret) is None
+        bench.issuer.set_disabled(created.key.hash, False)
+        assert bench.issuer.whoami(created.secret) is not None
         bench.advance(timedelta(hours=2))
-        assert bench.issuer.whoami(minted.secret) is None
+        assert bench.issuer.whoami(created.secret) is None
 
     def test_an_account_may_refuse_a_key_for_its_lifetime(self, bench: KeyIssuerBench) -> None:
         soon = (bench.now + timedelta(hours=1)).replace(microsecond=0)
@@ -514,63 +514,63 @@ class KeyIssuerContract:
         assert bench.issuer.get(key.hash) is None
 
     def test_a_read_that_fails_is_transient(self, bench: KeyIssuerBench) -> None:
-        minted = create_key(bench)
+        created = create_key(bench)
         bench.fail_reads()
         with pytest.raises(TransientError):
-            bench.issuer.get(minted.key.hash)
+            bench.issuer.get(created.key.hash)
         with pytest.raises(TransientError):
             bench.issuer.list_keys(None)
         with pytest.raises(TransientError):
-            bench.issuer.whoami(minted.secret)
+            bench.issuer.whoami(created.secret)
         with pytest.raises(TransientError):
             bench.issuer.whoami_management()
         bench.clear_faults()
-        assert bench.issuer.get(minted.key.hash) is not None
+        assert bench.issuer.get(created.key.hash) is not None
 
     def test_a_revoked_management_key_is_told_by_every_call_but_a_keys_own(
         self, bench: KeyIssuerBench
     ) -> None:
-        minted = create_key(bench)
+        created = create_key(bench)
         bench.revoke_management_key()
         with pytest.raises(UnauthorizedError):
             create_key(bench)
         with pytest.raises(UnauthorizedError):
             bench.issuer.list_keys(None)
         with pytest.raises(UnauthorizedError):
-            bench.issuer.get(minted.key.hash)
+            bench.issuer.get(created.key.hash)
         with pytest.raises(UnauthorizedError):
-            bench.issuer.set_disabled(minted.key.hash, True)
+            bench.issuer.set_disabled(created.key.hash, True)
         with pytest.raises(UnauthorizedError):
-            bench.issuer.delete(minted.key.hash)
+            bench.issuer.delete(created.key.hash)
         with pytest.raises(UnauthorizedError):
             bench.issuer.whoami_management()
-        assert bench.issuer.whoami(minted.secret) is not None
+        assert bench.issuer.whoami(created.secret) is not None
 
     @pytest.mark.parametrize("revoke", ["disable_manually", "delete_manually"])
     def test_as_measured_only_whoami_accepts_a_revoked_key_for_66_seconds(
         self, bench: KeyIssuerBench, revoke: str
     ) -> None:
         bench.apply_measured_profile()
-        minted = bench.issuer.create(NewKeySpec(new_name()))
-        getattr(bench, revoke)(minted.key.hash)
-        assert not bench.accepts_completions(minted.key.hash)
+        created = bench.issuer.create(NewKeySpec(new_name()))
+        getattr(bench, revoke)(created.key.hash)
+        assert not bench.accepts_completions(created.key.hash)
         assert all(key.disabled for key in bench.issuer.list_keys(None))
         bench.advance(timedelta(seconds=65))
-        assert bench.issuer.whoami(minted.secret) is not None
+        assert bench.issuer.whoami(created.secret) is not None
         bench.advance(timedelta(seconds=1))
-        assert bench.issuer.whoami(minted.secret) is None
+        assert bench.issuer.whoami(created.secret) is None
 
     def test_as_measured_the_delay_is_not_announced_and_a_second_revocation_does_not_extend_it(
         self, bench: KeyIssuerBench
     ) -> None:
         bench.apply_measured_profile()
-        minted = bench.issuer.create(NewKeySpec(new_name()))
-        assert bench.issuer.set_disabled(minted.key.hash, True).propagation_seconds is None
+        created = bench.issuer.create(NewKeySpec(new_name()))
+        assert bench.issuer.set_disabled(created.key.hash, True).propagation_seconds is None
         bench.advance(timedelta(seconds=65))
-        bench.issuer.delete(minted.key.hash)
-        assert bench.issuer.whoami(minted.secret) is not None
+        bench.issuer.delete(created.key.hash)
+        assert bench.issuer.whoami(created.secret) is not None
         bench.advance(timedelta(seconds=1))
-        assert bench.issuer.whoami(minted.secret) is None
+        assert bench.issuer.whoami(created.secret) is None
 
     @pytest.mark.parametrize(
         ("seconds", "shows_use", "usage"),

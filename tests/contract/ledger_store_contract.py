@@ -63,7 +63,7 @@ class LedgerStoreContract:
     def test_a_document_that_never_was_has_version_zero(self, bench: LedgerBench) -> None:
         record = bench.store.read(bench.name())
         assert (record.version, record.created_time, record.document) == (0, None, None)
-        assert record.vault_time.tzinfo is UTC
+        assert record.store_time.tzinfo is UTC
 
     def test_what_is_written_is_read_back_whole(self, bench: LedgerBench) -> None:
         name = bench.name()

@@ -101,12 +101,12 @@ class SecretStoreContract:
         assert metadata.version == 1
         assert metadata.live
 
-    def test_instants_are_in_utc_and_vault_time_has_whole_seconds(self, bench: SecretBench) -> None:
+    def test_instants_are_in_utc_and_store_time_has_whole_seconds(self, bench: SecretBench) -> None:
         path = bench.path()
-        before = bench.store.read(path).vault_time
+        before = bench.store.read(path).store_time
         written = bench.store.write(path, SecretFields(FIELDS), cas=0)
-        after = bench.store.metadata(path).vault_time
-        for instant in (before, written.vault_time, after):
+        after = bench.store.metadata(path).store_time
+        for instant in (before, written.store_time, after):
             assert instant.tzinfo is UTC
             assert instant.microsecond == 0
         assert written.created_time.utcoffset() == timedelta(0)

@@ -21,9 +21,9 @@ class _FormattingHandler(logging.Handler):
         super().__init__()
         self.errors: list[str] = []
         self._formatters = (
-            create_formatter(as_json=True, colours=False),
-            create_formatter(as_json=False, colours=False),
-            create_formatter(as_json=False, colours=False, plain=True),
+            create_formatter(as_json=True, use_color=False),
+            create_formatter(as_json=False, use_color=False),
+            create_formatter(as_json=False, use_color=False, plain=True),
         )
 
     def emit(self, record: logging.LogRecord) -> None:

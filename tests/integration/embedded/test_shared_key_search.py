@@ -107,7 +107,7 @@ def test_a_command_on_several_customers_searches_once(fleet, reads):
 def test_only_commands_that_observe_few_targets_get_the_search(embedded):
     for mode, searches in ((Mode.STATUS, True), (Mode.RUN, False), (Mode.RUN_ONCE, False)):
         with closing(create_runtime(embedded.config(), mode=mode)) as runtime:
-            assert (runtime.context(asks=False).key_search is not None) is searches
+            assert (runtime.context(read_installation=False).key_search is not None) is searches
 
 
 @pytest.mark.parametrize("noticed_by", [(), ("status",), ("run", "--once")])

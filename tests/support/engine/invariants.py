@@ -227,7 +227,9 @@ class InvariantChecker:
         The exemption lasts from a suspension or end of access until the served key works again.
         """
         ledger = self._readable_ledger(target.name)
-        manually_suspended = ledger is not None and ledger.paused is not None and ledger.paused.by
+        manually_suspended = (
+            ledger is not None and ledger.deactivation is not None and ledger.deactivation.by
+        )
         if target.access is not AccessState.ACTIVE or manually_suspended:
             self.deactivated.add(target.name)
         elif self.account.accepts(served or ""):
@@ -385,11 +387,13 @@ class InvariantChecker:
     def _belongs_to_deactivated_target(self, key_hash: str) -> bool:
         """Return whether a deactivated target tracks a key that no active target serves."""
         ledgers = {target: self._readable_ledger(target.name) for target in self.targets}
-        active = [target.name for target, key in ledgers.items() if key and key.paused is None]
+        active = [
+            target.name for target, key in ledgers.items() if key and key.deactivation is None
+        ]
         if key_hash in {self.served_now()[name] for name in active}:
             return False
         return any(
-            ledger is not None and ledger.paused is not None and ledger.tracks_key(key_hash)
+            ledger is not None and ledger.deactivation is not None and ledger.tracks_key(key_hash)
             for ledger in ledgers.values()
         )
 

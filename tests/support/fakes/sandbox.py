@@ -11,7 +11,7 @@ from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
 from rotator.core.keys.model import IssuedKey, KeyLimit, KeySelfInfo, NewKeySpec, Workspace
 from rotator.errors import RejectedError
-from rotator.ports import MintedKey
+from rotator.ports import CreatedKey
 from rotator.sandbox.openrouter import PAGE_SIZE, ApiError, OpenRouterAccount
 from rotator.secret import Secret
 from tests.support.fakes.faults import Faults
@@ -33,11 +33,11 @@ class SandboxIssuer:
         self._faults = faults
         self._parser = KeyParser()
 
-    def create(self, new: NewKeySpec) -> MintedKey:
-        def create() -> MintedKey:
+    def create(self, new: NewKeySpec) -> CreatedKey:
+        def create() -> CreatedKey:
             body = build_create_body(new)
             response = self.account.create_key(self._authorization, body)
-            return MintedKey(self._parse_key(response["data"]), Secret(response["key"]))
+            return CreatedKey(self._parse_key(response["data"]), Secret(response["key"]))
 
         return self._call("create", create, is_write=True)
 

@@ -442,10 +442,10 @@ def test_lenient_parsing_skips_errors_outside_the_settings_that_every_command_ne
     }  # it may be [audit]; [vault]
     if any(map(needed.match, errors)) or name in others:
         with pytest.raises(ConfigurationError) as caught:
-            parse(text.encode(), FILE, forgiving=True)
+            parse(text.encode(), FILE, lenient=True)
         assert caught.value.problems == errors
         return
-    config = parse(text.encode(), FILE, forgiving=True)
+    config = parse(text.encode(), FILE, lenient=True)
     assert config.ignored == errors
     good = load(GOOD)
     assert (config.instance, config.audit) == (good.instance, good.audit)
@@ -462,7 +462,7 @@ def test_a_secondary_group_is_not_promoted_if_lenient_parsing_skips_the_primary(
         ('"product"\n', '"product"\nlimit = 5\n', [False]),
         ('members = "secret/shop"\n', "", [False]),
     ):
-        config = parse((GOOD + groups.replace(old, new, 1)).encode(), FILE, forgiving=True)
+        config = parse((GOOD + groups.replace(old, new, 1)).encode(), FILE, lenient=True)
         assert [group.is_primary for group in config.groups] == expected
 
 

@@ -25,7 +25,7 @@ from rotator.errors import (
     ServiceError,
     TransientError,
 )
-from rotator.ports import MintedKey
+from rotator.ports import CreatedKey
 from rotator.secret import Secret
 from tests.integration.adapters.openrouter.conftest import MANAGEMENT, IssuerFor
 from tests.support.clock import ManualClock
@@ -374,7 +374,7 @@ def test_any_response_produces_a_value_or_a_service_error(
         assert_clean(failed)
     else:
         assert result is None or isinstance(
-            result, IssuedKey | MintedKey | KeySelfInfo | tuple | dict | float
+            result, IssuedKey | CreatedKey | KeySelfInfo | tuple | dict | float
         )
     finally:
         issuer.close()

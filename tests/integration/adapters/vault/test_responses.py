@@ -183,7 +183,7 @@ def test_a_write_response_without_a_date_header_uses_its_creation_time_as_vault_
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     vault.will(written(1, date=None))
-    assert store.write("secret/a", FIELDS, cas=0).vault_time == datetime(
+    assert store.write("secret/a", FIELDS, cas=0).store_time == datetime(
         2026, 3, 4, 11, 59, 59, tzinfo=UTC
     )
     assert vault.calls == ["POST secret/data/a"]
@@ -276,7 +276,7 @@ def test_a_version_is_live_until_its_deletion_time(
     vault.will(send_response(200, {"data": {"current_version": 4, "versions": {"4": version}}}))
     metadata = store.metadata("secret/a")
     assert (metadata.version, metadata.live) == (4, live)
-    assert metadata.vault_time == datetime(2026, 3, 4, 12, tzinfo=UTC)
+    assert metadata.store_time == datetime(2026, 3, 4, 12, tzinfo=UTC)
 
 
 def test_metadata_that_was_made_before_any_version_counts_as_none(

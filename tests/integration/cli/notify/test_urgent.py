@@ -62,7 +62,7 @@ def test_a_url_of_the_other_list_is_refused(embedded, call, receiver, pager):
 def test_urgent_requires_to_but_blocks_no_emergency(embedded, call, pager):
     embedded.write(more="[notify]\n" + configure_lists(embedded.folder, urgent=pager))
     assert "set `notify.to` too" in call("check --offline", code=2)
-    assert load(embedded.path, forgiving=True).targets
+    assert load(embedded.path, lenient=True).targets
 
 
 @pytest.mark.usefixtures("both_lists")

@@ -28,12 +28,13 @@ def test_the_wait_lasts_until_the_last_idle_day_has_settled(hours, days):
 
 
 @pytest.mark.parametrize(
-    ("minted_by_us", "stage"), [(True, RetirementStage.DISABLE), (False, RetirementStage.BLOCKED)]
+    ("created_by_rotator", "stage"),
+    [(True, RetirementStage.DISABLE), (False, RetirementStage.BLOCKED)],
 )
 def test_after_a_failed_read_the_deadline_disables_only_a_key_that_rotator_created(
-    minted_by_us, stage
+    created_by_rotator, stage
 ):
-    entry = retiring(since=NOW - 10 * DAY, minted_by_us=minted_by_us)
+    entry = retiring(since=NOW - 10 * DAY, created_by_rotator=created_by_rotator)
     failed = RecordActivityRead(entry, NOW, failing_since=NOW).apply(ledger(retiring=(entry,)))
     observed = snapshot(failed, target=target(policy=policy(then=DeadlineAction.DISABLE)))
     assert compute_stage_with_peers(observed, entry, issued(entry.hash)).stage is stage

@@ -11,7 +11,7 @@ from tests.support.samples.builders import DAY, HOUR, NOW, B, ledger, retiring, 
 
 def pending_delivery(request=None, since=NOW - HOUR, **recorded):
     return snapshot(
-        ledger(retiring=(retiring(B, since=since, **recorded),), announced=B), request=request
+        ledger(retiring=(retiring(B, since=since, **recorded),), delivered_key=B), request=request
     )
 
 

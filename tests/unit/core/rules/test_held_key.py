@@ -47,4 +47,4 @@ def test_no_key_is_named_without_an_operator_s_hold_or_without_a_key_to_revoke(c
 def test_only_a_deactivated_target_needs_compromised():
     assert "`rotator rotate billing`" in describe()
     suspension = Deactivation(Reason.SUSPENDED, NOW, "")
-    assert "`rotator rotate billing --compromised`" in describe(paused=suspension)
+    assert "`rotator rotate billing --compromised`" in describe(deactivation=suspension)

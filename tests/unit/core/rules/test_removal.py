@@ -29,7 +29,7 @@ from tests.support.samples.builders import (
 CONFIGURED = target()
 REMOVED = target(is_configured=False)
 KEEPS_B = DeliveryRecord(kept=frozenset({B}))
-NAMED = retiring(B, Reason.REQUESTED, minted_by_us=False)
+NAMED = retiring(B, Reason.REQUESTED, created_by_rotator=False)
 """The key that `rotator add --replaces` named."""
 
 

@@ -115,7 +115,7 @@ def test_a_key_that_keeps_spending_is_recorded_less_and_less_often():
     recorded_at = set()
     for hours in range(24):
         drain.run_until(4 * DAY + hours * HOUR)
-        recorded_at.add(drain.harness.ledger().retiring[0].looked_at)
+        recorded_at.add(drain.harness.ledger().retiring[0].checked_at)
     assert 2 <= len(recorded_at) <= 3
 
 

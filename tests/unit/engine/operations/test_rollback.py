@@ -113,7 +113,7 @@ def test_a_rollback_while_the_old_key_drains_finds_it_enabled_and_enables_nothin
     harness = EngineHarness(cache=timedelta(hours=3))
     old, new = rotate_once(harness)
     harness.run_for(timedelta(minutes=90))
-    assert entry_of(harness, old).looked_at is not None, "it drains"
+    assert entry_of(harness, old).checked_at is not None, "it drains"
     roll_back(harness, old)
     assert_rolled_back(harness, old, new)
     assert not [event for _, event in harness.trail.lines if isinstance(event, KeyEnable)]
