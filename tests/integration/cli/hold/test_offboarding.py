@@ -80,7 +80,7 @@ def test_the_advice_of_retire_revokes_the_key_of_a_held_and_suspended_customer(s
     known = key_of(stand, "acme")["hash"]
     hold(stand, "acme")
     run(stand, "customer", "suspend", "acme")
-    run(stand, *find_advice(run(stand, "retire", "acme")), code=3)
+    run(stand, *find_advice(run(stand, "retire", "acme")))
     assert not find_advice(run(stand, "retire", "acme"))
     run(stand, "release", "acme")
     run(stand, "customer", "resume", "acme")
@@ -105,7 +105,7 @@ def test_no_known_key_works_after_the_steps_of_the_manual(stand, advance_clock):
     run(stand, *everything.split(), "--yes")
     run(stand, *if_held.replace("NAME", "shop").split())
     for name in ("capped", "acme"):
-        run(stand, *if_skipped.replace("NAME", name).split(), code=3)
+        run(stand, *if_skipped.replace("NAME", name).split())
     run(stand, *retire.split(), "--yes")
 
     run(stand, "customer", "resume", "acme")

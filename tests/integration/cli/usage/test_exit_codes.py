@@ -46,6 +46,8 @@ def blocked(stand: Stand) -> None:
     stand.call("run", "--once")  # adopts the key
     assert stand.call("rotate", "billing-api").exit_code == 0
     eventually(lambda: stand.call("run", "--once").exit_code == 3, "the old key is blocked")
+    # A run learns the exact time from its writes, but a read gives Vault's time in whole seconds.
+    stand.times.advance(timedelta(seconds=1))
 
 
 def overdue(stand: Stand) -> None:
