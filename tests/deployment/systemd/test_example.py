@@ -58,7 +58,7 @@ def test_a_service_that_a_timer_restarts_never_fails(
             machine.run("ln", "-s", "private/rotator", "/var/lib/rotator")
             machine.systemctl("start", "billing-key.path")
             page = (ROOT / "docs/vault.md").read_text(encoding="utf-8")
-            (sample,) = (sample for sample in SAMPLE.findall(page) if "[[hook]]" in sample)
+            (sample,) = (sample for sample in SAMPLE.findall(page) if '"touch"' in sample)
             (hook,) = tomllib.loads(sample)["hook"]
             rotate_under(
                 stand,
