@@ -75,6 +75,9 @@ def with_ours(example: str, changes: Mapping[str, str]) -> str:
 @contextmanager
 def rotating(folder: Path, vault: VaultServer) -> Iterator[Stand]:
     """Yield a stand whose target has its first key in the real Vault."""
+    # The examples have fixed paths, where an earlier test has left the keys of another sandbox.
+    vault.stop()
+    vault.start()
     with Sandbox(seed=7) as sandbox:
         stand = Stand(folder, sandbox, ShiftedClock())
         stand.environment["STAND_VAULT_TOKEN"] = vault.root_token
