@@ -14,6 +14,7 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import Ledger
 from rotator.core.rules.removal import list_application_keys
 from rotator.core.rules.renames import is_vacant
+from rotator.core.store_kind import UNDELETE_COMMAND
 from rotator.core.target import SecretRef
 from rotator.ports import SecretVersion
 from rotator.services.add.model import AddRequest, KeylessSecret, TargetOrigin, TargetPlan
@@ -101,7 +102,7 @@ def plan_first_key(
 def _require_empty_field(secret: SecretRef, version: SecretVersion) -> None:
     """Raise `ChangeRefusedError` if writing a key would hide or overwrite anything."""
     if version.fields is None and version.version:
-        undelete = f"vault kv undelete -versions={version.version} {shlex.quote(secret.path)}"
+        undelete = UNDELETE_COMMAND.format(version=version.version, path=shlex.quote(secret.path))
         raise ChangeRefusedError(
             f"cannot create a key in {secret.path}, because the secret is deleted, and a new "
             f"version would lack its other fields: run `{undelete}`, or write the secret again"
