@@ -1,4 +1,4 @@
-"""Detects Vault outages centrally, so that targets do not each fail, retry and log on their own."""
+"""Detects outages of the store, so that targets do not each fail, retry and log on their own."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from rotator.errors import OutcomeUnknownError, ServiceError, TransientError, Un
 _log = logging.getLogger(__name__)
 
 
-class VaultOutageDetector:
-    """Sets `DaemonState.outage` while Vault is unavailable or rejects the login.
+class StoreOutageDetector:
+    """Sets `DaemonState.outage` while the store is unavailable or rejects the login.
 
     The start, each new kind of cause and the end are logged once. `_lock` is held during the probe in
     `handle_failure`, so that threads that fail together declare one outage. `check_recovery` needs
@@ -37,7 +37,7 @@ class VaultOutageDetector:
         self._logged_kinds: set[str] = set()
 
     def handle_failure(self, error: ServiceError) -> None:
-        """Probe Vault after a failed call, and declare an outage if the probe fails too.
+        """Probe the store after a failed call, and declare an outage if the probe fails too.
 
         Runs in the thread whose call failed. The probe distinguishes an outage from a problem with
         one path. During an outage, the error is marked so that it is not logged again.
@@ -55,7 +55,7 @@ class VaultOutageDetector:
             error.already_logged = self._state.outage is not None
 
     def check_recovery(self) -> bool:
-        """Probe Vault during an outage. If it responds, end the outage and return True.
+        """Probe the store during an outage. If it responds, end the outage and return True.
 
         Returns False, without a probe, if there is no outage. A failed probe updates the cause,
         because a Vault that was down may come back sealed.
@@ -92,7 +92,7 @@ class VaultOutageDetector:
         except (TransientError, UnauthorizedError) as error:
             return error
         except ServiceError:
-            return None  # any other error is a response, so Vault is available
+            return None  # any other error is a response, so the store is available
         return None
 
 
