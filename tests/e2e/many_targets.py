@@ -7,6 +7,7 @@ stale lookups, so `tests/integration/services/test_request_budget.py` counts req
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from collections import Counter
@@ -144,6 +145,8 @@ def _is_background_request(service: str, method: str, route: str) -> bool:
     if service == "vault":
         state = "/state/" in route and "/state/targets/" not in route
         return state or not route.startswith("/v1/secret/")
+    if method == "GET" and re.fullmatch("/api/v1/workspaces/[^/]+/budgets", route):
+        return True
     return (method, route) in {
         ("GET", "/api/v1/key"),  # with the management key; otherwise it belongs to a target
         ("GET", "/api/v1/keys"),
