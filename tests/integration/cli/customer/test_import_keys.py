@@ -198,11 +198,32 @@ def test_a_payment_raises_the_prepaid_limit_of_an_imported_key(shop):
     assert record_of(shop, key)["limit"] == 40
 
 
-def test_without_the_option_a_column_of_keys_is_ignored_with_a_warning(shop):
-    output = run(shop, "customer", "import", "-", stdin=f"member,My token\nacme,{make_key(shop)}")
-    assert 'the existing keys in the column "My token" are not managed' in output
-    assert "`--key-column 'My token'`" in output
-    assert key_of(shop, "acme") is None
+@pytest.mark.parametrize("option", ["--key-column", "--ignore-column"])
+def test_an_unread_column_of_keys_is_refused_until_an_option_names_it(shop, option):
+    key = make_key(shop)
+    text = f"member,My token\nacme,{key}\nbeta,"
+    for dry_run in (["--dry-run"], []):
+        output = run(shop, "customer", "import", "-", *dry_run, stdin=text, code=2)
+        assert 'standard input:1: column "My token" has OpenRouter keys' in output
+        assert f"`{option} 'My token'`" in output
+    assert shop.document("customer", "list")["members"] == []
+    run(shop, "customer", "import", "-", option, "My token", stdin=text)
+    assert key_of(shop, "acme") == (record_of(shop, key) if option == "--key-column" else None)
+
+
+def test_the_error_for_a_second_column_of_keys_does_not_advise_a_second_key_column(shop):
+    text = f"member,api_key,spare\nacme,{make_key(shop)},{make_key(shop)}"
+    output = run(shop, *IMPORT, "-", stdin=text, code=2)
+    assert "`--ignore-column spare`" in output
+    assert "--key-column" not in output
+    run(shop, *IMPORT, "-", "--ignore-column", "spare", stdin=text)
+
+
+def test_a_key_that_is_taken_for_a_title_is_not_printed(shop):
+    keys = [make_key(shop), make_key(shop)]
+    output = run(shop, "customer", "import", "-", stdin=f"a,{keys[0]}\nb,{keys[1]}", code=2)
+    assert "no column is called member" in output
+    assert not any(key[-20:] in output for key in keys)
 
 
 def test_the_preview_shows_that_earlier_spending_counts_against_an_imported_balance(shop):
