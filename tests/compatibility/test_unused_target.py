@@ -1,4 +1,4 @@
-"""The previous release ignores and preserves the suspicion about an unused target."""
+"""The previous release reports and preserves the suspicion about an unused target."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def test_the_previous_release_rotates_a_suspected_target(
     key = start_unused_target(stand, to=receiver)
     assert spend_and_run(stand, key, days=9) == 3
     old = Program(stand, released(PREVIOUS))
-    for words in (("run", "--once"), ("rotate", NAME), ("audit", "verify")):
-        result = old.run_shifted(*words)
-        assert result.returncode == 0, result.stdout + result.stderr
+    for command, code in (("run --once", 3), (f"rotate {NAME}", 0), ("audit verify", 0)):
+        result = old.run_shifted(*command.split())
+        assert result.returncode == code, result.stdout + result.stderr
     stand.times.advance(timedelta(minutes=1))
     assert "ever spent" in run(stand, "status", code=3)
