@@ -1,0 +1,17 @@
+"""Stores the receipts by which an import recognizes what an earlier import of its file changed.
+
+Without a receipt, a row only counts as outdated, so the document is safe to lose or to ignore.
+"""
+
+from __future__ import annotations
+
+from rotator.engine.storage.documents import StoredDocument
+from rotator.engine.storage.usage_reports import spend_document_name
+
+# One string keeps the order, and is exempt from Vault's limit on the number of entries.
+IMPORT_RECEIPTS: StoredDocument[list[str]] = StoredDocument(
+    spend_document_name("imports"),
+    "imports",
+    lambda document: str((document or {}).get("receipts", "")).split(),
+    lambda receipts: {"receipts": " ".join(receipts)},
+)
