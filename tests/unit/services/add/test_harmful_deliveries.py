@@ -50,6 +50,10 @@ def refusal(command, **environ):
         f"if a; then b; elif c; then {SET}; {SET}; fi",
         f"{{ {SET}; }} > log 2>&1; {SET}",
         "ssh web1 'cat > key' && ssh web2 'cat > key'",
+        f"/usr/bin/{SET}; sudo -u deploy /usr/bin/{SET}",
+        "npx --yes wrangler@4 secret put KEY; ./node_modules/.bin/wrangler pages secret put KEY",
+        "npm exec -- wrangler secret put KEY; npx vercel@latest env add KEY",
+        f"doppler run -- {SET}; gh -R acme/web secret set KEY",
     ],
 )
 def test_a_push_that_reads_the_key_twice_is_refused(command):
@@ -77,6 +81,10 @@ def test_a_push_that_reads_the_key_twice_is_refused(command):
         (f"if test -d .git; then {SET}; elif a; then {SET}; else {SET} -R acme/web; fi", 1),
         (f'{SET} && notify "ran {SET}; {SET}" # {SET}; {SET}', 1),
         (f"{SET}; for role in read write; do grant $role; done", 1),
+        ('az containerapp secret set -n shop --secrets "openrouter-key=$(cat)"', 1),
+        ('npx convex env set KEY -- "$(cat)"', 1),
+        ('doppler secrets set KEY -- "$(cat)"', 1),
+        ('doppler run -- az containerapp secret set --secrets "openrouter-key=$(cat)"', 1),
         ("./first && ./second", 0),
         (f"case $HOME in /*) {SET};; *) {SET};; esac", 0),
         (f'put() {{ {SET}; }}; k=$(cat); echo "$k" | put', 0),
@@ -87,6 +95,20 @@ def test_a_push_that_reads_the_key_twice_is_refused(command):
 def test_a_push_that_is_not_known_to_read_the_key_twice_is_accepted(command, reads):
     assert not refusal(command)
     assert analyze_shell_command(command).reads == reads
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        'ssh web1 "echo $(cat) > key"',
+        'sh -c "./store `cat`"',
+        f'{SET} --body "$(cat /dev/stdin)"',
+        'sh -c "echo $(' * 8 + "cat" + ')"' * 8,
+    ],
+)
+def test_a_substitution_counts_only_in_the_shell_that_expands_it(command):
+    assert not refusal(command)
+    assert analyze_shell_command(command).reads == 1
 
 
 @pytest.mark.parametrize(
