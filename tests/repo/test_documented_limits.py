@@ -62,6 +62,8 @@ CONSTANTS = {
     "error message from a service": "rotator.network.sanitize.MAX_MESSAGE_CHARS",
     "output of a hook": "rotator.adapters.hooks._MAX_OUTPUT_BYTES",
     "keys in a file that `add` reads": "rotator.services.add.key_files._MAX_KEYS_IN_FILE",
+    "`--push` or `--restart` command of `add`": "rotator.services.add.command_limits._MAX_CHARS",
+    "nested command substitutions in that command": "rotator.services.add.command_limits._MAX_NESTING",
     "connections to the status page and metrics": "rotator.web.server.MAX_CONNECTIONS",
     "duration of such a connection": "rotator.web.server.MAX_CONNECTION_SECONDS",
     "URL and headers of an HTTP request": "h11._connection.DEFAULT_MAX_INCOMPLETE_EVENT_SIZE",
