@@ -235,6 +235,20 @@ def test_a_file_that_git_tracks_is_refused_and_one_that_it_could_track_gets_a_wa
     assert "git does not ignore" in user.add(".env")
 
 
+def test_the_advice_for_a_pushed_key_leaves_the_application_a_working_key(user, monkeypatch):
+    monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", user.key.encode)
+    subprocess.run("git init -q && git add .env", shell=True, check=True)  # noqa: S602
+    advice = user.refuse(".env")
+    steps = ("git rm --cached .env", "repeat this command", "rotator leaked")
+    assert sorted(steps, key=advice.index) == list(steps)
+    subprocess.run(steps[0].split(), check=True)
+    user.add(".env", "--restart", "true")
+    user.run("leaked", "--yes")
+    (key,) = user.keys_in(user.env)
+    assert user.account.works(user.hash(key))
+    assert not user.account.works(user.hash(user.key))
+
+
 @pytest.mark.parametrize(
     ("arguments", "cause"),
     [
