@@ -71,7 +71,7 @@ def test_the_top_up_leaves_exactly_the_payment_to_spend(stand: Stand, advance_cl
     first = spend(11.30)
     stand.call("rotate", "acme")
     for _ in range(4):
-        advance_clock(timedelta(days=5))
+        advance_clock(timedelta(days=20))
         stand.call("run", "--once")
     assert stand.issued()[first]["deleted"]
     spend(4.20)

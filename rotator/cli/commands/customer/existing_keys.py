@@ -114,8 +114,8 @@ def _warn_about_copies(keys: Sequence[ExistingKey]) -> None:
         last = f", and the last on {format_utc_day(last_at)}" if len(rotations) > 1 else ""
         when = f"The first is due on {format_utc_day(first_at)} ({customer}){last}."
     warn(
-        "a copy of a key outside the store stops working after the key's first rotation, as soon "
-        f"as the key is idle. {when} To prevent that, have your application read the keys from the "
+        "a copy of a key outside the store can stop working after the key's first rotation, if the "
+        f"copy then stays idle. {when} To prevent that, have your application read the keys from the "
         "store. To gain time, raise `min_age` and `every` in the customers' policy, or run "
         "`rotator hold ID --why TEXT` for one customer."
     )
