@@ -187,7 +187,7 @@ def operator_edits(harness: EngineHarness) -> Iterator[str]:
     harness.run()
     assert pasted
     yield "an old value pasted back while its key is disabled"
-    wait(harness, 1)
+    wait(harness, 0.5)
     harness.account.set_disabled(harness.served_hash() or "", disabled=True)
     harness.run(full=True)
     yield "and disabled again, as by a call of ours that lands late"

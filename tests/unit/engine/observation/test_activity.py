@@ -165,7 +165,7 @@ def test_without_activity_an_idle_key_is_disabled_when_its_grace_period_ends(err
     app.run_for(DAY)
     assert not app.works
     assert len(app.reads) == 1
-    assert app.harness.ledger().extensions == {"schedule": "every"}
+    assert app.harness.ledger().extensions.keys() == {"schedule", "disable_in_flight_until"}
 
 
 @pytest.mark.parametrize("status", [None, 429, 500])
@@ -183,7 +183,7 @@ def test_a_passing_error_postpones_the_disable_until_a_read_succeeds(status):
     app.error = None
     app.run_for(HOUR, every=HOUR)
     assert not app.works
-    assert app.harness.ledger().extensions == {"schedule": "every"}
+    assert app.harness.ledger().extensions.keys() == {"schedule", "disable_in_flight_until"}
 
 
 def test_after_a_day_of_failed_reads_an_idle_key_is_disabled_with_a_warning(caplog):
@@ -285,4 +285,6 @@ def test_a_damaged_record_of_the_reads_is_replaced(damage):
     edit_ledger(app.harness.context, app.harness.targets[0], edit)
     app.run_for(DAY)
     assert not app.works
-    assert app.harness.ledger().extensions == {"other": 1, "schedule": "every"}
+    extensions = app.harness.ledger().extensions
+    assert extensions.keys() == {"other", "schedule", "disable_in_flight_until"}
+    assert extensions["other"] == 1

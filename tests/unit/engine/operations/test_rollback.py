@@ -140,7 +140,7 @@ def test_a_rollback_in_quarantine_enables_verifies_and_then_publishes_the_old_ke
         if event.phase is Phase.INTENT and isinstance(event, KeyEnable | KeyVerify | SecretPublish)
     ]
     assert steps == [(kind, old, "rolled_back") for kind in (KeyEnable, KeyVerify, SecretPublish)]
-    assert served_by(harness).disable_claimed, "a disable that lands late is healed"
+    assert not served_by(harness).disable_claimed, "a disable in the console would be undone"
     harness.run_for(timedelta(hours=9))
     harness.check_steady_state()
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.ledger.edits import ClearPendingDisable
+from rotator.core.ledger.edits import SetOwnDisable
 from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import DeliverKey, UpdateLedger
 from rotator.core.model.cleared_failure import find_cleared_failure, find_previous_failure
@@ -133,6 +133,6 @@ def test_a_successful_delivery_ends_only_the_failure_that_it_clears():
 def test_a_failure_that_is_still_on_record_does_not_count_as_cleared():
     failing = ledger(failure=record("openrouter: create key: HTTP 500"))
     assert (
-        find_cleared_failure(snapshot(failing), UpdateLedger(ClearPendingDisable()), failing)
+        find_cleared_failure(snapshot(failing), UpdateLedger(SetOwnDisable(is_own=False)), failing)
         is None
     )
