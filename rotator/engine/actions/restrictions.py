@@ -24,7 +24,8 @@ from rotator.core.rules.restrictions import is_routine_rotation
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.errors import ActionFailedError
 from rotator.engine.context import start_countdown
-from rotator.engine.observation.attachments import read_attachment_listings
+from rotator.engine.observation.attachments import AttachmentListings, read_attachment_listings
+from rotator.engine.observation.permissions import is_forbidden, may_have_no_policies
 from rotator.engine.observation.policies import read_workspace_policies
 from rotator.secret import API_KEY_PATTERN
 
@@ -93,7 +94,7 @@ def read_possibly_missing(
 ) -> frozenset[Restriction]:
     """Return the restrictions that a workspace uses, and that a key with `attached` lacks.
 
-    A kind that the management key may not read counts as unused.
+    An allowlist that the management key may not read counts as unused.
 
     Raises:
         ServiceError: a listing failed.
@@ -106,14 +107,30 @@ def read_possibly_missing(
         for listing in listings.values()
         for attachment in chain.from_iterable(listing.by_key.values())
     }
-    policies = read_workspace_policies(context, workspace, remaining()).summaries
-    missing = find_possibly_missing(attached, listed, policies)
+    policies = read_workspace_policies(context, workspace, remaining())
+    missing = find_possibly_missing(attached, listed, policies.summaries)
+    missing |= find_unreadable(
+        attempt, listings, policies_forbidden=bool(policies.permission_error)
+    )
     # If the deleted key was the only one with a guardrail, only the listing's total shows that.
     is_undecided = not filter_guardrails({*attached, *listed})
     is_readable = listings[AttachmentKind.GUARDRAIL].rejection is None
     if is_undecided and is_readable and context.issuer.count_guardrail_assignments(remaining()):
         missing |= {Restriction.GUARDRAIL}
     return missing
+
+
+def find_unreadable(
+    attempt: ActionAttempt, listings: AttachmentListings, *, policies_forbidden: bool
+) -> frozenset[Restriction]:
+    """Return the restrictions that a replacement may lack, because rotator may not read them."""
+    if attempt.snapshot.target.key.declares_no_guardrail:
+        return frozenset()
+    guardrails_forbidden = is_forbidden(listings[AttachmentKind.GUARDRAIL].rejection)
+    kinds = [AttachmentKind.GUARDRAIL] if guardrails_forbidden else []
+    if policies_forbidden and (guardrails_forbidden or not may_have_no_policies(attempt.context)):
+        kinds += (kind for kind in AttachmentKind if kind.is_policy)
+    return frozenset(map(Restriction, kinds))
 
 
 def record_missing_restrictions(attempt: ActionAttempt, missing: frozenset[Restriction]) -> None:

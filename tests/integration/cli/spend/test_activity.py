@@ -193,7 +193,7 @@ def test_an_unusable_response_fails_with_its_cause_and_a_next_step(stand):
     for status, body, cause in (
         *((200, body, "not in the documented format") for body in malformed),
         (200, " " * (MAX_ACTIVITY_BYTES + 1), "size limit of 8 MiB"),
-        (403, None, "grant the management key this permission"),
+        (403, None, "create a management key with this permission"),
         (500, None, "HTTP 500"),
     ):
         stand.sandbox.faults.clear()
