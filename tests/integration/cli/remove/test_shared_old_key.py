@@ -1,0 +1,28 @@
+"""A key that two applications shared, after one of them is removed with `--revoke`."""
+
+from datetime import timedelta
+
+import pytest
+
+from tests.support.scenarios.existing_keys import hash_of, run
+
+pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
+
+
+@pytest.mark.parametrize("has_switched", [True, False])
+def test_the_key_waits_only_for_the_remaining_application(stand, has_switched):
+    account = stand.sandbox.account
+    stand.write(["shop", "bot"], policy='every = "90d"\ngrace = "4d"')
+    shared = stand.make_key()
+    account.spend(hash_of(shared), 1)
+    for name in ("shop", "bot"):
+        stand.put(shared, name)
+    stand.times.advance(timedelta(hours=1))
+    run(stand, "rotate", "shop", "bot")
+    run(stand, "remove", "bot", "--revoke", "--yes")
+    if has_switched:
+        account.spend(stand.served("shop"), 1)
+    for _ in range(3):
+        stand.times.advance(timedelta(days=5))
+        run(stand, "run", "--once")
+    assert account.works(hash_of(shared)) is not has_switched
