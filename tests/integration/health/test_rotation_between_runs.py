@@ -99,6 +99,19 @@ def test_the_embedded_store_passes_the_failure_on_too(embedded, receiver, monkey
     assert count_alerts(receiver) == 1
 
 
+@pytest.mark.parametrize("is_failing", [True, False])
+def test_a_daily_delivery_hides_no_failing_hook(stand, receiver, is_failing):
+    old = set_up(stand, receiver, has_hook=True)
+    with stand.path.open("a") as config:
+        config.write('[[hook]]\non = "published"\ncall = ["true"]\n')
+    if is_failing:
+        fail(stand, "hook", old)
+    for _ in range(3):
+        run(stand, "deliver", NAME)
+        assert run_after(stand, DAY) == is_failing
+    assert count_alerts(receiver) == is_failing
+
+
 def test_a_failure_that_has_ended_is_forgotten(stand, receiver):
     fail(stand, "disable", set_up(stand, receiver))
     assert read_failures(stand)[0][:2] == [NAME, "openrouter: disable key"]
@@ -137,8 +150,8 @@ def test_only_a_few_failures_are_recorded(stand, monkeypatch):
     assert len(read_failures(stand)) == 1
 
 
-def test_a_healthy_rotation_does_not_read_the_failures(stand, receiver, monkeypatch):
+def test_a_healthy_rotation_without_a_hook_does_not_read_the_failures(stand, receiver, monkeypatch):
     monkeypatch.setattr(Runtime, "_read_last_failures", lambda _: pytest.fail("a needless read"))
-    old = set_up(stand, receiver, has_hook=True)
+    old = set_up(stand, receiver)
     assert not any(run_after(stand, DAY) for _ in range(4))
     assert stand.issued()[old]["deleted"]
