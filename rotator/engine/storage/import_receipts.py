@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
+from rotator.errors import RejectedError
+from rotator.ports import LedgerStore
 
 # One string keeps the order, and is exempt from Vault's limit on the number of entries.
 IMPORT_RECEIPTS: StoredDocument[list[str]] = StoredDocument(
@@ -15,3 +17,11 @@ IMPORT_RECEIPTS: StoredDocument[list[str]] = StoredDocument(
     lambda document: str((document or {}).get("receipts", "")).split(),
     lambda receipts: {"receipts": " ".join(receipts)},
 )
+
+
+def read_receipts(ledgers: LedgerStore) -> list[str]:
+    """Return the receipts, or none if the document is denied, which must not block an export."""
+    try:
+        return IMPORT_RECEIPTS.read(ledgers)
+    except RejectedError:
+        return []

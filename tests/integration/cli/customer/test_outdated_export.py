@@ -400,7 +400,7 @@ def test_damaged_receipts_only_outdate_the_file(stand: Stand, export: str, docum
 def test_an_import_that_changes_no_exported_customer_stores_no_receipts(
     stand: Stand, export: str
 ) -> None:
-    assert load(stand, f"{export}gamma,active,,5,,,\n").exit_code == 0
+    assert load(stand, export).exit_code == 0
     assert load(stand, "member,limit\nacme,30\n").exit_code == 0
     assert "rotator/spend/imports" not in stand.sandbox.vault.secrets
 
@@ -414,3 +414,39 @@ def test_the_oldest_receipts_make_room_for_new_ones(stand: Stand, export: str) -
     document = vault.read("rotator/spend/imports")["data"]
     assert document["receipts"].split()[:-1] == old[1:]
     assert measure_json_bytes(document) <= MAX_SECRET_BYTES_ON_CONSUL
+
+
+@pytest.mark.parametrize(
+    ("start", "edit", "undo"),
+    [
+        ("suspend acme", ("suspended", "active"), "suspend acme"),
+        ("set acme --plan free", ("acme,active,free", "acme,active,pro"), "set acme --plan free"),
+        ("set acme --plan free", ("acme,active", "acme,suspended"), "resume acme"),
+    ],
+)
+def test_a_return_to_the_exported_settings_is_not_undone(shop: Stand, start, edit, undo) -> None:
+    customer(shop, start)
+    before = listed(shop)
+    edited = customer(shop, "list --csv").replace(*edit)
+    assert load(shop, edited).exit_code == 0
+    assert listed(shop) != before
+    customer(shop, undo)
+    assert load(shop, edited).exit_code == 3
+    assert listed(shop) == before
+    assert load(shop, customer(shop, "list --csv").replace(*edit)).exit_code == 0
+
+
+def test_an_emptied_revision_undoes_no_stop(shop: Stand) -> None:
+    emptied = re.sub(r"(?m)^(acme,.*,)\w{16}", r"\1", customer(shop, "list --csv"))
+    customer(shop, "suspend acme")
+    assert load(shop, emptied).exit_code == 3
+    assert listed(shop)["acme"] == "suspended free"
+
+
+def test_an_added_row_can_be_edited_until_its_customer_changes(shop: Stand) -> None:
+    export = customer(shop, "list --csv")
+    for plan in ("pro", "free"):
+        assert load(shop, f"{export}newco,active,{plan}\n").exit_code == 0
+    customer(shop, "suspend newco")
+    assert load(shop, f"{export}newco,active,free\n").exit_code == 3
+    assert listed(shop)["newco"] == "suspended free"
