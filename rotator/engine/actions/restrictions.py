@@ -8,6 +8,7 @@ without check-and-set, which could undo another change to a policy of the whole 
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from itertools import chain
 
 from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_guardrails
@@ -128,7 +129,9 @@ def find_unreadable(
         return frozenset()
     guardrails_forbidden = is_forbidden(listings[AttachmentKind.GUARDRAIL].rejection)
     kinds = [AttachmentKind.GUARDRAIL] if guardrails_forbidden else []
-    if policies_forbidden and (guardrails_forbidden or not may_have_no_policies(attempt.context)):
+    # A request for the account's type could delay a revocation.
+    is_exempt = partial(may_have_no_policies, attempt.context, may_ask=not attempt.urgent)
+    if policies_forbidden and (guardrails_forbidden or not is_exempt()):
         kinds += (kind for kind in AttachmentKind if kind.is_policy)
     return frozenset(map(Restriction, kinds))
 
