@@ -74,3 +74,10 @@ def test_a_stop_does_not_wait(stand, old, command):
     stand.sandbox.account.spend(old, 1)
     run(stand, *command.split())
     assert not stand.sandbox.account.works(old)
+
+
+def test_the_key_does_not_wait_in_a_former_group_where_no_stop_would_reach_it(stand, old):
+    run_after(stand, 5)
+    stand.path.write_text(stand.path.read_text().replace('name = "customers"', 'name = "clients"'))
+    run_after(stand, 1, 1)
+    assert not stand.sandbox.account.works(old)
