@@ -26,3 +26,14 @@ def test_the_key_waits_only_for_the_remaining_application(stand, has_switched):
         stand.times.advance(timedelta(days=5))
         run(stand, "run", "--once")
     assert account.works(hash_of(shared)) is not has_switched
+
+
+@pytest.mark.parametrize("rotated", ["shop", "bot"])
+def test_the_command_says_if_the_removed_secret_keeps_the_key_enabled(stand, rotated):
+    stand.write(["shop", "bot"])
+    shared = stand.make_key()
+    for name in ("shop", "bot"):
+        stand.put(shared, name)
+    run(stand, "rotate", rotated)
+    output = run(stand, "remove", "bot", "--revoke", "--yes")
+    assert ("remove the key from there" in output) is (rotated == "shop")
