@@ -120,8 +120,8 @@ groups:
         expr: rotator_problems{kind="budget_spent"} > 0
         labels: {severity: critical}
         annotations:
-          summary: The budget of an OpenRouter workspace is spent
-          description: OpenRouter rejects the requests of all keys in the workspace until the budget resets or is raised.
+          summary: The budget of an OpenRouter workspace or guardrail is spent
+          description: OpenRouter rejects the requests of the affected applications until the budget resets or is raised. Run rotator status for their names.
           runbook_url: docs/runbook.md#rotatorbudgetspent
       - alert: RotatorKeyChangesEnding
         expr: rotator_account_changes_share >= 0.8
@@ -211,11 +211,11 @@ groups:
           description: OpenRouter rejects the requests of the applications that use the key.
           runbook_url: docs/runbook.md#rotatorservedkeyrejected
       - alert: RotatorRequestsRejected
-        # The omitted reasons are intended, or fire the alert above. Customers have no such series.
+        # The omitted reasons are intended, or fire another alert. Customers have no such series.
         # A spent limit with a share of 0 is a limit of $0, which is meant to allow only free models.
         expr: |
           max without (reason) (
-            rotator_target_rejected{reason!~"suspended|ended|disabled_by_hand|disabled|gone"}
+            rotator_target_rejected{reason!~"suspended|ended|disabled_by_hand|disabled|gone|budget_spent"}
               unless (rotator_target_rejected{reason="limit_spent"} and ignoring (reason) rotator_target_limit_share == 0)
           ) == 1
         for: 5m

@@ -19,7 +19,7 @@ from rotator.adapters.openrouter.errors import SERVICE, RequestResult
 from rotator.adapters.openrouter.listing import PAGE_OVERLAP_ROWS, PAGE_SIZE
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, KeyLimit
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.ports import Clock
 
@@ -264,10 +264,22 @@ def _parse_policy_page(
         migrated_from = row.get("legacy_guardrail_ids")
         in_sync = row.get("is_legacy_mapped") is True  # if in doubt, copy the policy
         mirrors = frozenset(migrated_from if in_sync and is_text_list(migrated_from) else ())
-        summaries.append(
-            PolicySummary(Attachment(kind, row["id"]), affects_keys, mirrors, is_default)
-        )
+        policy = Attachment(kind, row["id"])
+        budget = _parse_budget(row.get("config"))
+        summaries.append(PolicySummary(policy, affects_keys, mirrors, is_default, budget=budget))
     return summaries, total
+
+
+def _parse_budget(config: object) -> KeyLimit | None:
+    """Return a policy's budget, or None if it has none. $0 is a deliberate stop, and no budget."""
+    match config:
+        case {
+            "limit_usd": int() | float() as amount,
+            "reset_interval": None | "daily" | "weekly" | "monthly" as reset,
+            **rest,
+        } if amount > 0:
+            return KeyLimit(amount, reset, rest.get("include_byok_in_budgets") is True)
+    return None
 
 
 def _parse_assignment_state(result: RequestResult) -> _AssignmentState | None:

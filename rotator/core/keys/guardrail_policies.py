@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
 from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_guardrails
+from rotator.core.keys.model import KeyLimit
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +22,7 @@ class PolicySummary:
         mirrored_guardrails: ids of the guardrails that OpenRouter keeps this policy in sync with.
         is_default: whether it is the workspace's default policy of its type.
         is_assumed: whether it only stands for the policies of a type whose listing has failed.
+        budget: what a budget policy allows each key, or None.
     """
 
     policy: Attachment
@@ -28,6 +30,7 @@ class PolicySummary:
     mirrored_guardrails: frozenset[str] = frozenset()
     is_default: bool = False
     is_assumed: bool = False
+    budget: KeyLimit | None = None
 
 
 @dataclass(frozen=True, slots=True)

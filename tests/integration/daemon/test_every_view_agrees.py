@@ -19,7 +19,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.core.reasons import Reason
-from rotator.sandbox.openrouter import ApiError
+from rotator.sandbox.openrouter import ApiError, Budget
 from tests.support.daemon.harness import (
     running,
     wait_until_idle,
@@ -34,6 +34,7 @@ pytestmark = pytest.mark.usefixtures("fixed_date")
 
 REASONS = {
     "limit": {"limit_spent", "over_limit"},
+    "budget": {"budget_spent"},
     "disabled": {"disabled", "disabled_by_hand", "suspended", "ended", "over_limit"},
     "deleted": {"gone", "suspended", "ended"},
     "expired": {"expired", "access_over", "suspended", "ended"},
@@ -46,6 +47,7 @@ DECLARED = {
     "ended": "ended",
     "over_limit": "at their spending limit",
     "limit_spent": "at their spending limit",
+    "budget_spent": "at their spending limit",
 }
 """Reasons that do not fail a command, and the phrases with which `check` counts them."""
 
@@ -112,10 +114,13 @@ class Fleet:
             "secret",
             "hold",
         ]
-        events += ["suspended", "ended"] * 2 if "/" in name else ["rotate"]
+        events += ["suspended", "ended"] * 2 if "/" in name else ["rotate", "guardrail"]
         match event := self.random.choice(events):
             case "spend":
                 self.account.spend(key, self.random.choice((6.0, 25.0)))
+            case "guardrail":
+                self.account.add_policy("budget", key, limit_usd=7.0, reset_interval="weekly")
+                self.account.spend(key, 7.0)
             case "byok":
                 self.account.spend(key, 0.0, byok=25.0)
             case "console":
@@ -144,10 +149,16 @@ class Fleet:
             self.account.complete(f"Bearer {self.value(name)}", {})
         except ApiError as error:
             if error.status == 403:
-                return {"limit"}
+                # An unlimited key's limit is rotator's way to enforce a guardrail's budget.
+                is_guarded = "budget" in str(error) or self.is_lowered_for_budget(name)
+                return {"budget" if is_guarded else "limit"}
             flags = {cause for cause in ("disabled", "deleted") if key[cause]}
             return flags | ({"expired"} if key["expires_at"] else set())
         return set()
+
+    def is_lowered_for_budget(self, name):
+        extensions = self.vault.read(f"rotator/targets/{name}")["data"].get("extensions", {})
+        return self.key(name)["hash"] in extensions.get("console_limit", {}).get("unlimited", ())
 
     def expected(self):
         """Return, for each rejected target, the reasons of which every view must name one."""
@@ -227,6 +238,30 @@ def test_every_view_names_the_reason_for_a_rejected_request(stand, seed):
         started = stand.times()
         daemon._reconciler.enqueue_due(all_targets=True)
         wait_until_idle(daemon, started)
+        check_web(fleet, daemon)
+
+
+@pytest.mark.parametrize("owner", ["workspace", "guardrail", "guardrail of two keys"])
+def test_every_view_names_a_spent_budget(stand, owner):
+    fleet = Fleet(stand, seed=2)
+    name = next(name for name in fleet.paths if fleet.key(name)["limit"] is None)
+    first = fleet.key(name)["hash"]
+    if owner == "workspace":
+        fleet.account.budgets.append(Budget("workspace", fleet.account.default_workspace, 7.0))
+    else:
+        fleet.account.add_policy("budget", first, limit_usd=7.0)
+    fleet.account.spend(first, 4.0)
+    if owner == "guardrail of two keys":
+        assert stand.call("rotate", name).exit_code == 0
+    fleet.account.spend(fleet.key(name)["hash"], 3.0)
+    assert stand.call("run", "--once").exit_code == 0
+    assert fleet.expected()[name] == {"budget_spent"}
+    check_commands(fleet)
+    started = stand.times()
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        wait_until_idle(daemon, started)
+        eventually(lambda: daemon.state.monitor_reports.get("budgets"), "the budgets are checked")
         check_web(fleet, daemon)
 
 

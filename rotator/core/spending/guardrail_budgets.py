@@ -1,0 +1,110 @@
+"""Decides whether an application has spent the budget of its guardrail.
+
+OpenRouter counts that budget for each key, and itself stops a key that has spent it. Keys that have
+spent it only together are stopped like those that share a console limit (`console_limits`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime
+
+from rotator.core.formatting import format_limit, format_until_reset
+from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
+from rotator.core.keys.model import (
+    IssuedKey,
+    KeyLimit,
+    get_limit_period_end,
+    get_limit_period_start,
+)
+from rotator.core.ledger.console_limits import find_guardrail_stop, read_shared_limit
+from rotator.core.ledger.model import Ledger
+from rotator.core.monitoring.account_problems import (
+    AccountProblem,
+    AccountReport,
+    AlertId,
+    ProblemKind,
+)
+from rotator.core.monitoring.alerts import AlertSet
+from rotator.core.spending.workspace_budgets import WorkspaceBudget, WorkspaceSpending
+from rotator.core.target import Target
+
+
+@dataclass(frozen=True, slots=True)
+class ApplicationSpending:
+    """An application's ledger, with its served key and its old keys as of `listed_at`."""
+
+    target: Target
+    ledger: Ledger
+    served: IssuedKey
+    old_keys: tuple[IssuedKey, ...]
+    listed_at: datetime
+
+    @property
+    def has_lowered_keys(self) -> bool:
+        """Whether rotator has stopped any key because of a guardrail's budget."""
+        record = read_shared_limit(self.ledger)
+        return record is not None and any(entry.was_unlimited for entry in record.lowered.values())
+
+    def has_spent(self, policy: PolicySummary | None, *, together: bool = True) -> bool:
+        """Return whether a policy's budget is spent by the served key, or by keys that share it."""
+        if policy is None or (limit := policy.budget) is None:
+            return False
+        # A default also counts for the key's member, so it is not one application's allowance.
+        is_shared = together and not policy.is_default and read_shared_limit(self.ledger)
+        keys = (self.served, *self.old_keys) if is_shared else (self.served,)
+        ledgers = [self.ledger] if is_shared else []
+        spending = WorkspaceSpending(self.served.workspace_id or "", self.listed_at, keys, ledgers)
+        budget = WorkspaceBudget("", limit.amount or 0.0, limit.reset, limit.include_byok)
+        return spending.count(budget, self.listed_at) >= budget.amount
+
+
+def select_budget_policy(
+    policies: Iterable[PolicySummary], assignment: PolicyAssignment
+) -> PolicySummary | None:
+    """Return the policy whose budget applies to a key, or None."""
+    inherits = not (assignment.policies or assignment.opted_out)
+    applied = (
+        summary
+        for summary in policies
+        if summary.budget
+        and (summary.policy in assignment.policies or (inherits and summary.is_default))
+    )
+    return next(applied, None)
+
+
+def report_guardrail_budget(
+    application: ApplicationSpending, policy: PolicySummary | None
+) -> AccountReport:
+    """Report one problem for a budget, whether OpenRouter or rotator has stopped the served key."""
+    target = application.target
+    now = application.listed_at
+    subject = f"*guardrail {target.name}"
+    served = application.served
+    budget = policy.budget if policy and application.has_spent(policy) else None
+    # A rotation ends the rejections until the new key is lowered, which must not page again.
+    checked = {subject: AlertSet(now, unchecked=(_name_alert(budget, now),) if budget else ())}
+    advice = "raise the guardrail's budget at OpenRouter"
+    if lowered := find_guardrail_stop(application.ledger, served.hash, served, now):
+        budget = KeyLimit(lowered.whole, served.limit_reset, include_byok=False)
+        advice += ". The next poll or run then removes the limit with which rotator stopped the key"
+    elif not application.has_spent(policy, together=False):
+        return AccountReport((), checked)
+    assert budget is not None and budget.amount is not None  # noqa: PT018
+    is_outage = 100 in target.key.notify_at
+    problem = AccountProblem(
+        ProblemKind.BUDGET_SPENT if is_outage else ProblemKind.EXEMPT_BUDGET_SPENT,
+        f"has spent its guardrail's budget of {format_limit(budget.amount, budget.reset)}, so "
+        f"OpenRouter rejects its requests {format_until_reset(get_limit_period_end(budget.reset, now))}",
+        advice,
+        AlertId(subject, _name_alert(budget, now), now) if is_outage else None,
+        target=target.name,
+        stopped_targets=frozenset({target.name}),
+    )
+    return AccountReport((problem,), checked)
+
+
+def _name_alert(budget: KeyLimit, now: datetime) -> str:
+    """Return a name that changes with a reset or an edit of the budget. It is stored."""
+    return f"{budget.amount:g} {budget.reset} {get_limit_period_start(budget.reset, now).date()}"

@@ -1,0 +1,113 @@
+"""Reads the budgets of applications' guardrails, reports the spent ones, and tells the planner.
+
+Customers are left out, because each key needs a request, and their spent limits are routine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+
+from rotator.core.keys.attachments import AttachmentKind
+from rotator.core.keys.guardrail_policies import PolicySummary
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.monitoring.account_problems import AccountReport
+from rotator.core.spending.guardrail_budgets import (
+    ApplicationSpending,
+    report_guardrail_budget,
+    select_budget_policy,
+)
+from rotator.engine.context import Context, log
+from rotator.engine.fleet.caches import BudgetAssignment
+from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.observation.permissions import PROBE_TIMEOUT_SECONDS
+from rotator.engine.observation.policies import read_workspace_policies
+from rotator.errors import ServiceError
+
+_CONFIRMED_FOR_SECONDS = 30.0
+"""How old the reading of a spent budget may be, so that each poll notices a raise."""
+
+_Check = Callable[[ApplicationSpending], AccountReport]
+
+
+def list_applications(
+    snapshots: Iterable[Snapshot], listing: AccountListing
+) -> Iterator[ApplicationSpending]:
+    """Yield the applications whose served key is listed."""
+    for snapshot in snapshots:
+        ledger = snapshot.observed_ledger.ledger
+        if snapshot.target.is_customer or ledger is None or ledger.served is None:
+            continue
+        served = listing.keys.get(ledger.served.hash)
+        if snapshot.now > listing.started_at:  # A reconcile may have lowered the key since.
+            served = snapshot.find_served_key() or served
+        if served is not None:
+            old_keys = tuple(filter(None, (listing.keys.get(key.hash) for key in ledger.retiring)))
+            yield ApplicationSpending(snapshot.target, ledger, served, old_keys, listing.started_at)
+
+
+def check_guardrails(
+    context: Context,
+    applications: Iterable[ApplicationSpending],
+    map_checks: Callable[[_Check, Iterable[ApplicationSpending]], Iterable[AccountReport]] = map,
+) -> AccountReport:
+    """Report the spent budgets, and cache them for `Snapshot.guardrail_budget`.
+
+    After a failed read, the last reading applies, so that an outage neither ends nor pages again.
+    """
+    cache = context.fleet.policies.spent_budgets
+    may_fetch = True
+
+    def check(application: ApplicationSpending) -> AccountReport:
+        nonlocal may_fetch
+        name = application.target.name
+        if not application.target.is_configured or application.ledger.deactivation is not None:
+            return AccountReport()
+        try:
+            if may_fetch:
+                _refresh_budget(context, application)
+                return report_guardrail_budget(application, cache.get(name))
+        except ServiceError as error:
+            log.debug("failed to check the guardrail's budget of %s: %s", name, error)
+            may_fetch = False  # Each further key could cost another timeout or rejection.
+        return replace(report_guardrail_budget(application, cache.get(name)), checked={})
+
+    return AccountReport.combine(map_checks(check, applications))
+
+
+def _refresh_budget(context: Context, application: ApplicationSpending) -> None:
+    """Cache the key's policy if it is spent or has stopped keys. Raises `ServiceError`."""
+    cache = context.fleet.policies.spent_budgets
+    name = application.target.name
+    resync_seconds = context.settings.resync.total_seconds()
+    if application.has_lowered_keys or application.has_spent(
+        _read_policy(context, application, resync_seconds)
+    ):
+        cache[name] = _read_policy(context, application, _CONFIRMED_FOR_SECONDS)
+    else:
+        cache.pop(name, None)
+
+
+def _read_policy(
+    context: Context, application: ApplicationSpending, max_age: float
+) -> PolicySummary | None:
+    """Return the served key's budget policy. It is looked up only if some amount is reached."""
+    cache = context.fleet.policies
+    now = context.clock.monotonic()
+    key = application.served
+    listing = cache.get_listing(key.workspace_id)
+    if listing is None or now - listing.read_at > max_age:
+        listing = read_workspace_policies(context, key.workspace_id, PROBE_TIMEOUT_SECONDS)
+    if listing.permission_error is not None:
+        raise listing.permission_error.with_traceback(None)
+    in_use = [summary for summary in listing.summaries if summary.affects_keys]
+    if not (application.has_lowered_keys or any(map(application.has_spent, in_use))):
+        return None
+    known = cache.budget_assignments.get(application.target.name)
+    if known is None or known.key_hash != key.hash or now - known.read_at > max_age:
+        assignment = context.issuer.policy_assignment(
+            key.hash, AttachmentKind.BUDGET_POLICY, key.workspace_id, PROBE_TIMEOUT_SECONDS
+        )
+        known = BudgetAssignment(key.hash, now, assignment)
+        cache.budget_assignments[application.target.name] = known
+    return select_budget_policy(listing.summaries, known.assignment)
