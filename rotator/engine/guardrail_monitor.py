@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from http import HTTPStatus
 
 from rotator.core.keys.attachments import AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicySummary
@@ -57,19 +58,25 @@ def check_guardrails(
     """
     cache = context.fleet.policies.spent_budgets
     may_fetch = True
+    failed_workspaces: set[str | None] = set()
 
     def check(application: ApplicationSpending) -> AccountReport:
         nonlocal may_fetch
         name = application.target.name
+        workspace = application.served.workspace_id
         if not application.target.is_configured or application.ledger.deactivation is not None:
             return AccountReport()
         try:
-            if may_fetch:
+            if may_fetch and workspace not in failed_workspaces:
                 _refresh_budget(context, application)
                 return report_guardrail_budget(application, cache.get(name))
         except ServiceError as error:
             log.debug("failed to check the guardrail's budget of %s: %s", name, error)
-            may_fetch = False  # Each further key could cost another timeout or rejection.
+            # Each further key could cost another timeout or rejection.
+            failed_workspaces.add(workspace)
+            may_fetch = error.status not in (None, HTTPStatus.TOO_MANY_REQUESTS) and may_fetch
+        if not (application.has_lowered_keys or application.has_spent(cache.get(name))):
+            cache.pop(name, None)  # The reading is from an earlier period.
         return replace(report_guardrail_budget(application, cache.get(name)), checked={})
 
     return AccountReport.combine(map_checks(check, applications))

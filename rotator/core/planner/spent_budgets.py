@@ -25,7 +25,8 @@ def mark_spent_budget(
     if not any(target.name in problem.stopped_targets for problem in problems):
         return status
     finding = Finding(Reason.BUDGET_SPENT, "Raise that budget at OpenRouter.")
-    status = replace(status, findings=(*status.findings, finding))
+    impact = "The served key's requests are rejected until the budget resets or is raised."
+    status = replace(status, findings=(*status.findings, finding), consumer_impact=impact)
     if not target.is_customer and 100 in target.key.notify_at:
         outage = TargetOutage(OutageKind.BUDGET_SPENT, Reason.BUDGET_SPENT)
         status = replace(status, outages=(*status.outages, outage))

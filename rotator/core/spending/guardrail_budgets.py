@@ -18,7 +18,11 @@ from rotator.core.keys.model import (
     get_limit_period_end,
     get_limit_period_start,
 )
-from rotator.core.ledger.console_limits import find_guardrail_stop, read_shared_limit
+from rotator.core.ledger.console_limits import (
+    find_guardrail_stop,
+    read_shared_limit,
+    with_whole_amount,
+)
 from rotator.core.ledger.model import Ledger
 from rotator.core.monitoring.account_problems import (
     AccountProblem,
@@ -43,16 +47,27 @@ class ApplicationSpending:
 
     @property
     def has_lowered_keys(self) -> bool:
-        """Whether rotator has stopped any key because of a guardrail's budget."""
+        """Whether rotator has stopped any key because of a guardrail's budget, and may restart it."""
         record = read_shared_limit(self.ledger)
-        return record is not None and any(entry.was_unlimited for entry in record.lowered.values())
+        hashes = {key.hash for key in self.ledger.list_tracked_keys() if not key.compromised}
+        lowered = record.lowered if record is not None and self.target.key.limit is None else {}
+        return any(entry.was_unlimited and key in hashes for key, entry in lowered.items())
+
+    @property
+    def shares_budget(self) -> bool:
+        """Whether the keys have no limit of their own, and no edit or leak has ended the sharing."""
+        record = read_shared_limit(self.ledger)
+        if record is None or self.listed_at < (record.suspended_until or self.listed_at):
+            return False
+        served = with_whole_amount(self.ledger, self.served.hash, self.served)
+        return self.target.key.limit is None and served.limit is None
 
     def has_spent(self, policy: PolicySummary | None, *, together: bool = True) -> bool:
         """Return whether a policy's budget is spent by the served key, or by keys that share it."""
         if policy is None or (limit := policy.budget) is None:
             return False
         # A default also counts for the key's member, so it is not one application's allowance.
-        is_shared = together and not policy.is_default and read_shared_limit(self.ledger)
+        is_shared = together and not policy.is_default and self.shares_budget
         keys = (self.served, *self.old_keys) if is_shared else (self.served,)
         ledgers = [self.ledger] if is_shared else []
         spending = WorkspaceSpending(self.served.workspace_id or "", self.listed_at, keys, ledgers)
@@ -86,7 +101,8 @@ def report_guardrail_budget(
     # A rotation ends the rejections until the new key is lowered, which must not page again.
     checked = {subject: AlertSet(now, unchecked=(_name_alert(budget, now),) if budget else ())}
     advice = "raise the guardrail's budget at OpenRouter"
-    if lowered := find_guardrail_stop(application.ledger, served.hash, served, now):
+    lowered = find_guardrail_stop(application.ledger, served.hash, served, now)
+    if lowered is not None and target.key.limit is None:
         budget = KeyLimit(lowered.whole, served.limit_reset, include_byok=False)
         advice += ". The next poll or run then removes the limit with which rotator stopped the key"
     elif not application.has_spent(policy, together=False):

@@ -121,7 +121,7 @@ ROWS = {
     ProblemKind.CREDITS_EXHAUSTED: (leave_credits(0), "credits are exhausted", f"{EVERYWHERE} run"),
     ProblemKind.BUDGET_SPENT: (
         spend_budget,
-        "workspace's budget is spent",
+        "A budget is spent|(?<!Outage: )a budget is spent",
         "notification page systemd status",
     ),
     ProblemKind.CREDITS_LOW: (leave_credits(120), "will run out within a week", EVERYWHERE),
@@ -137,7 +137,7 @@ ROWS = {
     ),
     ProblemKind.EXEMPT_BUDGET_SPENT: (
         spend_exempt_budget,
-        "with exempt targets is spent",
+        "of exempt targets is spent",
         "notification page systemd status",
     ),
     ProblemKind.KEY_DISABLED: (

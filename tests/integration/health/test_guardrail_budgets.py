@@ -9,6 +9,7 @@ import pytest
 
 from rotator.core.keys.model import get_limit_period_end
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter import ApiError
 from tests.support.scenarios.customers import GROUP, key_of
 from tests.support.scenarios.existing_keys import hash_of, make_key, run
 from tests.support.scenarios.guardrail_budget import GuardedShop
@@ -60,6 +61,7 @@ def test_a_spent_budget_pages_once_until_its_reset(guarded, stand, budget):
     assert (shop.run(), shop.run(), shop.can_spend()) == (1, 0, False)
     assert stand.document("run", "--once")["targets"][0]["state"] == "over_limit"
     assert "budget is spent" in run(stand, "check", code=3)
+    assert "1 over_limit" in run(stand, "plan")
     assert (run_after_reset(shop), read_row(stand, code=0)) == (0, ("ok", []))
 
 
@@ -103,6 +105,57 @@ def test_unreadable_policies_fail_nothing_and_end_no_stop(stopped, stand, status
     assert read_row(stand, code=3) == ("over_limit", ["budget_spent"])
     stand.sandbox.faults.clear()
     assert stopped.run() == 0
+
+
+def test_an_unreadable_workspace_hides_no_other_budget(guarded, stand):
+    account = stand.sandbox.account
+    team = account.add_workspace("Team", "team")
+    shop = guarded()
+    other = f'[[target]]\nname = "a"\nsecret = "secret/apps/a"\nkey.workspace_id = "{team}"\n'
+    stand.path.write_text(stand.path.read_text().replace("[[target]]", f"{other}[[target]]"))
+    shop.run()
+    resolve = account._policy_workspace
+
+    def deny_team(workspace, policy_type):
+        if str(workspace) == team:
+            raise ApiError(403, "Forbidden")
+        return resolve(workspace, policy_type)
+
+    account._policy_workspace = deny_team
+    account.spend(shop.first, 50)
+    assert shop.run() == 1
+
+
+@pytest.mark.parametrize("restart", ["console", "limit"])
+def test_a_second_stop_at_the_same_budget_pages_again(stopped, stand, restart):
+    if restart == "console":
+        bearer = f"Bearer {stand.sandbox.management_key}"
+        stopped.account.update_key(bearer, stopped.served, {"limit": None})
+    else:
+        run(stand, "add", "--name", "shop", "--limit", "200/month", "--yes")
+    assert (stopped.run(), stopped.run(), stopped.can_spend()) == (0, 0, True)
+    stopped.account.spend(stopped.served, 45)
+    assert (stopped.run(), stopped.run()) == (1, 0)
+
+
+@pytest.mark.parametrize(("how", "period"), [("add", "monthly"), ("edit", None)])
+def test_a_configured_limit_does_not_inherit_the_period_of_a_stop(guarded, stand, how, period):
+    shop = guarded(reset_interval="daily")
+    shop.spend_with_two_keys()
+    assert (shop.run(), shop.limits()) == (1, [45, 5])
+    if how == "add":
+        run(stand, "add", "--name", "shop", "--limit", "300", "--yes")
+    else:
+        stand.path.write_text(f"{stand.path.read_text()}key.limit = 300\n")
+    shop.run()
+    shop.run()
+    assert stand.issued()[shop.served]["limit_reset"] == period
+
+
+def test_a_configured_limit_takes_over_the_report_of_a_stop(stopped, stand):
+    run(stand, "add", "--name", "shop", "--limit", "50/month", "--yes")
+    stopped.run()
+    assert read_row(stand, code=3) == ("over_limit", ["limit_spent"])
 
 
 def test_keys_share_the_budget_until_the_reset(stopped, stand):
