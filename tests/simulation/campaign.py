@@ -102,7 +102,7 @@ class Totals:
         self.rotations += sim.rotations()
         self.key_days += sim.scheduler.elapsed * len(sim.scenario.targets) / 86400
         self.hits.update(sim.hits)
-        self.conditions.update(sim.conditions)
+        self.conditions.update(sim.conditions, last_key_deleted=sim.checker.deleted_last_keys)
         self.fleets[_fleet_label(sim.scenario)] += 1
 
     def add(self, other: Totals) -> None:

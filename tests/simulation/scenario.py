@@ -390,7 +390,8 @@ ALL_CELLS = CELLS + DELIVERY_CELLS
 ALL_CONDITIONS = (
     CONDITIONS
     + DELIVERY_CONDITIONS
-    + tuple(("hand", name) for name in RULE_ACTIONS + VAULT_ACTIONS)
+    + tuple(("hand", name) for name in (*RULE_ACTIONS, *VAULT_ACTIONS, "revoke_target"))
+    + (("effect", "last_key_deleted"),)
 )
 
 DURATIONS = (3, 5, 30, 120, 200, 240, 290, 310, 600, 1800, 3600, 18000)
@@ -738,7 +739,15 @@ def _injections(rng: random.Random, seed: int, targets: int, replicas: int) -> l
             _condition(rng, category, name, rng.randrange(targets), rng.randrange(replicas))
         )
     rng.shuffle(injections)
-    return [*injections, *_recurring_actions(seed, targets)]
+    return [*injections, *_recurring_actions(seed, targets), *_revocation(seed, targets)]
+
+
+def _revocation(seed: int, targets: int) -> Iterator[Injection]:
+    """Yield `remove --revoke` for every fifth seed. The target returns after the given seconds."""
+    if seed % 5 == 3:
+        rng = random.Random(f"{seed}/revocation")
+        number, seconds = rng.randint(20, 300), rng.choice((600, 3600, 7200, 18000))
+        yield Injection("hand", "revoke_target", "", number, seconds, rng.randrange(targets))
 
 
 def _recurring_actions(seed: int, targets: int) -> Iterator[Injection]:

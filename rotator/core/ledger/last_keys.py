@@ -1,0 +1,76 @@
+"""The record that ``remove --revoke`` has revoked a target's served key, so that it gets deleted.
+
+It is an entry of `Ledger.extensions`. The key stays the served key during its quarantine, so that the
+target can return. Afterwards it is the one old key that its own secret does not protect.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import ClassVar
+
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Ledger, RetiringKey
+from rotator.core.reasons import Reason
+from rotator.core.target import Target
+
+_REVOKED_LAST_KEY = "revoked_last_key"
+
+
+@dataclass(frozen=True, slots=True)
+class RevokedLastKey:
+    """The key's hash, and when it was revoked."""
+
+    hash: str
+    at: datetime
+
+    def store(self, ledger: Ledger) -> Ledger:
+        return ledger.with_extension(_REVOKED_LAST_KEY, [self.hash, int(self.at.timestamp())])
+
+
+def read_last_key(ledger: Ledger) -> RevokedLastKey | None:
+    """Return the record, unless the target has served another key since."""
+    match ledger.get_extension(_REVOKED_LAST_KEY):
+        case [str() as key_hash, int() as seconds]:
+            if ledger.served is None or ledger.served.hash == key_hash:
+                return RevokedLastKey(key_hash, datetime.fromtimestamp(seconds, UTC))
+    return None
+
+
+def forget_last_key(ledger: Ledger) -> Ledger:
+    return ledger.with_extension(_REVOKED_LAST_KEY, None)
+
+
+def find_revoked_key(target: Target, ledger: Ledger) -> str | None:
+    """Return the hash of a revoked target's last key, or None if the target is configured again."""
+    record = None if target.is_configured else read_last_key(ledger)
+    return record.hash if record is not None else None
+
+
+def find_deleted_last_key(ledger: Ledger) -> RetiringKey | None:
+    """Return the last key if it is deleted, and the target has had no other key since."""
+    record = read_last_key(ledger) if ledger.served is None else None
+    return next((key for key in ledger.deleted if record and key.hash == record.hash), None)
+
+
+def is_deleted_last_key(ledger: Ledger | None, key_hash: str | None) -> bool:
+    """Return whether a field with this key counts as empty, so that a target can return."""
+    key = find_deleted_last_key(ledger) if ledger is not None else None
+    return key is not None and key.hash == key_hash
+
+
+@dataclass(frozen=True, slots=True)
+class RetireLastKey:
+    """Turn the revoked served key into an old key that has been disabled since `at`."""
+
+    audit_name: ClassVar[str] = "retire"
+
+    at: datetime
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger without a served key."""
+        if ledger.served is None:
+            return ledger
+        key = edits.to_retiring_key(ledger.served, ledger.secret, since=self.at, why=Reason.RETIRED)
+        return replace(ledger.with_retiring_key(replace(key, disabled_at=self.at)), served=None)
