@@ -13,6 +13,7 @@ from rotator.config import load
 from rotator.core.monitoring.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.add import state
+from rotator.services.common import daemon_reload
 from tests.support.stand import Stand
 
 RESTART = "echo restarted >> log"
@@ -363,16 +364,15 @@ def test_no_second_schedule_is_suggested(user, monkeypatch, has_daemon, has_sche
     )
     output = user.add(".env")
     assert "service install" not in output
-    assert ("The running daemon needs a restart" in output) is has_daemon
 
 
 def test_a_daemon_that_is_overdue_may_still_be_running(user, monkeypatch):
     user.add(".env")
     at = user.stand.times() - timedelta(hours=1)
     last_run = LastRun(at, "host", next_at=at + LIVENESS_INTERVAL)
-    monkeypatch.setattr(state, "read_last_run", lambda *_: (last_run, ""))
-    assert "If a daemon is running, it needs a reload" in user.add(user.write("b.env", user.key))
-    assert "it needs a restart" in user.add(".env", "--restart", "true")
+    for module in (state, daemon_reload):
+        monkeypatch.setattr(module, "read_last_run", lambda *_: (last_run, ""))
+    assert "If it still runs, update its file, and reload" in user.add(".env", "--restart", "true")
 
 
 def test_with_vault_the_command_prints_tables_that_work(user):

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 
-from rotator.core.monitoring.liveness import LIVENESS_INTERVAL, LastRun
+from rotator.core.monitoring.liveness import LIVENESS_INTERVAL, ConfigDigests, LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.clock import skip_sleeps
 
 NAME = "billing-api"
 
@@ -51,28 +55,54 @@ def test_only_a_leaked_old_key_retires_if_the_secret_is_deleted(stand, first_key
     assert stand.issued()[first_key]["disabled"] is (label == "Retires")
 
 
-def record_daemon(stand):
-    """Write what a daemon records after it has loaded the present configuration."""
+def record_daemon(stand, *, reads_file=False):
+    """Write what a daemon records after it has loaded the present targets."""
     now = stand.sandbox.vault.now()
-    run = LastRun(now, "web-1", next_at=now + LIVENESS_INTERVAL, rules_digest=stand.config().rules)
-    stand.sandbox.vault.write(f"rotator/{LIVENESS_DOCUMENT}", run.to_json())
+    config = stand.config()
+    digest = config.digest if reads_file else "of another file"
+    run = LastRun(
+        now,
+        "web-1",
+        next_at=now + LIVENESS_INTERVAL,
+        rules_digest=config.rules,
+        digests=ConfigDigests(digest, digest),
+    )
+    stand.sandbox.vault.write(f"rotator/{LIVENESS_DOCUMENT}", run.to_document())
 
 
-def test_revoking_warns_before_the_confirmation_until_the_daemon_has_reloaded(stand, first_key):
+@pytest.mark.usefixtures("instant_sleep")
+def test_revoking_warns_before_the_confirmation_if_the_daemon_will_not_follow(stand, first_key):
+    assert "outage" not in remove(stand, "--revoke")
+    record_daemon(stand, reads_file=True)
     assert "outage" not in remove(stand, "--revoke")
     record_daemon(stand)
     warning = remove(stand, "--revoke")
-    assert f"the running daemon has the target {NAME}" in warning
-    assert "without --revoke, send the daemon SIGHUP, and then" in warning
+    assert f"the daemon on web-1 may keep the target {NAME}" in warning
+    assert "without --revoke, and reload it there" in warning
     assert "outage" not in remove(stand, "--yes")
-    assert f"the running daemon may still have the target {NAME}" in remove(stand, "--revoke")
+    assert "To avoid that, first reload it there" in remove(stand, "--revoke")
     record_daemon(stand)
     assert "outage" not in remove(stand, "--revoke")
     assert not stand.issued()[first_key]["disabled"]
 
 
-def test_a_running_daemon_does_not_delay_the_revocation(stand, first_key):
-    record_daemon(stand)
-    assert "outage" in remove(stand, "--revoke", "--yes")
+def test_a_hung_daemon_delays_the_revocation_by_ten_seconds(stand, first_key, monkeypatch):
+    skip_sleeps(stand.times, monkeypatch.setattr)
+    record_daemon(stand, reads_file=True)
+    sleeps = stand.times.shift
+    assert "has not confirmed this change" in remove(stand, "--revoke", "--yes")
+    assert timedelta() < stand.times.shift - sleeps <= timedelta(seconds=10.5)
     assert stand.issued()[first_key]["disabled"]
     assert "outage" not in remove(stand, "--revoke"), "no key is left to revoke"
+
+
+@pytest.mark.usefixtures("instant_sleep")
+def test_a_revocation_that_fails_after_the_edit_says_so_and_can_be_repeated(stand, first_key):
+    record_daemon(stand, reads_file=True)
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", status=403, count=None))
+    assert "removed from the configuration, but its keys may still work" in remove(
+        stand, "--revoke", "--yes"
+    )
+    stand.sandbox.faults.clear()
+    remove(stand, "--revoke", "--yes")
+    assert stand.issued()[first_key]["disabled"]

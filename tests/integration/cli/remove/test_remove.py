@@ -510,3 +510,14 @@ def test_a_customer_s_key_is_not_taken_for_a_leftover_if_the_database_is_lost(us
         file.unlink()
     user.run("keys", "disable", key, "--yes", code=3)
     assert key in working(user)
+
+
+def test_a_file_with_the_deleted_key_gets_a_new_key(user, one_clock):
+    user.add(".env")
+    user.run("remove", "billing", "--revoke", "--yes")
+    user.wait(days=8)
+    assert user.stand.issued()[user.hash(user.key)]["deleted"]
+    assert "with the deleted key's settings, from the next run" in user.add(".env")
+    user.run("run", "--once")
+    assert user.key not in user.env.read_text()
+    user.run("status")

@@ -67,7 +67,7 @@ def test_with_a_daemon_the_advised_command_and_a_reload_end_the_outage(stand, ki
         wait_until_reconciled(daemon, "billing-api")
         assert not is_request_accepted(stand)
         advice = run(stand, "status", code=3)
-        assert "Then reload the daemon" in advice
+        assert "After a manual edit, reload the daemon" in advice
         run(stand, *list_commands(advice)[0], "--yes")
         daemon.reload()
         # The next resync is an hour away.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import signal
 import uuid
 from contextlib import closing
 
@@ -22,6 +21,8 @@ from tests.support.scenarios.existing_keys import run
 from tests.support.stand import FIELD, eventually
 
 pytestmark = pytest.mark.slow
+
+BRIEF_QUARANTINE = 'grace = "1d"\nquarantine = "2s"'
 
 
 class Company:
@@ -116,7 +117,7 @@ def test_below_a_prefix_one_command_gives_a_new_service_a_working_key(company, s
     assert company.read_key("apps/shop") != key
 
 
-def test_a_running_daemon_leaves_the_first_key_alone_and_manages_it_after_a_reload(
+def test_beside_a_daemon_one_command_adds_a_service_and_one_decommissions_it(
     company, stand, monkeypatch
 ):
     def wait_for_two_resyncs():
@@ -131,23 +132,47 @@ def test_a_running_daemon_leaves_the_first_key_alone_and_manages_it_after_a_relo
         with stand.path.open("a") as config:
             config.write('[notify]\nevery = "1s"\nto = [{ env = "DESTINATION" }]\n')
         stand.environment["DESTINATION"] = receiver.url
+        stand.path.write_text(stand.path.read_text().replace('grace = "1d"', BRIEF_QUARANTINE))
         daemon = stand.start("run")
         wait_for_two_resyncs()
 
         key = add_shop(company, monkeypatch)
 
         wait_for_two_resyncs()
-        daemon.send_signal(signal.SIGHUP)
-        wait_for_two_resyncs()
         assert (company.read_key("apps/shop"), len(stand.issued())) == (key, 2)
         assert company.works(key)
         run(stand, "status")
         assert receiver.messages == []
-        daemon.send_signal(signal.SIGUSR1)
+        run(stand, "add", "--name", "shop", "--every", "2s", "--yes")
         eventually(lambda: company.read_key("apps/shop") != key, "the daemon rotates the key", 30)
+        run(stand, "add", "--name", "shop", "--every", "30d", "--yes")
+        wait_for_two_resyncs()
+        keys = stand.issued().keys()
+        command = block_with("changes.md", "--revoke")
+        assert "has applied this change" in run(stand, *shlex.split(command)[1:], "--yes")
+        last = key_hash(company.read_key("apps/shop"))
+        eventually(lambda: stand.issued()[last]["deleted"], "the last key is deleted", 60)
+        assert stand.issued().keys() == keys
+        assert [message for message in receiver.messages if message["type"] != "info"] == []
         daemon.terminate()
         _, log = daemon.communicate(timeout=60)
     assert daemon.returncode == 0, log
+
+
+@pytest.mark.parametrize("lacks", ["create", "update"])
+def test_no_key_is_created_while_the_policy_denies_its_write(company, stand, lacks):
+    policy = company.print_policy("--prefix", f"{company.folder}/apps")
+    path = f"secret/data/{company.name}/apps/shop"
+    granted = '"read", "update"' if lacks == "create" else '"read", "create"'
+    company.grant(f'{policy}\npath "{path}" {{ capabilities = [{granted}] }}')
+    if lacks == "update":
+        company.admin.write_data(path, data={"data": {"OTHER": "text"}})
+    run(stand, "add", f"{company.folder}/apps/shop", "--create", "--yes")
+    assert f"needs {lacks} on {path}" in run(stand, "run", "--once", code=1)
+    assert len(stand.issued()) == 1
+    company.grant(policy)
+    run(stand, "rotate", "shop")
+    assert company.works(company.read_key("apps/shop"))
 
 
 def test_a_policy_that_falls_short_needs_only_the_printed_lines(company, stand):

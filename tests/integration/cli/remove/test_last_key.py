@@ -1,0 +1,98 @@
+"""rotator deletes the last key of a revoked target after the quarantine."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from tests.support.scenarios.existing_keys import hash_of, make_key, run
+
+pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
+
+POLICY = 'every = "365d"\nquarantine = "7d"'
+
+
+@pytest.fixture
+def key(stand):
+    """Return the hash of the adopted key of `shop`, which has a console limit and has spent."""
+    stand.write(["billing", "shop"], POLICY)
+    stand.put(value := make_key(stand, limit=20, limit_reset="monthly"), "shop")
+    run(stand, "run", "--once")
+    stand.sandbox.account.spend(hash_of(value), 3)
+    return hash_of(value)
+
+
+def revoke(stand):
+    run(stand, "remove", "shop", "--revoke", "--yes")
+
+
+def is_deleted_after(stand, key, days, code=0):
+    stand.times.advance(timedelta(days=days))
+    run(stand, "run", "--once", code=code)
+    return stand.issued()[key]["deleted"]
+
+
+def set_disabled(stand, key, disabled):
+    bearer = f"Bearer {stand.sandbox.management_key}"
+    stand.sandbox.account.update_key(bearer, key, {"disabled": disabled})
+
+
+@pytest.mark.parametrize("case", ["plain", "already disabled", "deleted secret", "removed first"])
+def test_the_key_is_deleted_after_the_quarantine_and_its_spending_stays(stand, key, case):
+    if case == "already disabled":
+        set_disabled(stand, key, True)
+        stand.times.advance(timedelta(days=2))
+    elif case == "removed first":
+        run(stand, "remove", "shop", "--yes")
+    revoke(stand)
+    if case == "deleted secret":
+        stand.sandbox.vault.delete("apps/shop")
+    assert not is_deleted_after(stand, key, 6.9)
+    assert is_deleted_after(stand, key, 0.2)
+    run(stand, "run", "--once")
+    run(stand, "status")
+    assert "$3" in run(stand, "spend").partition("shop")[2].partition("billing")[0]
+
+
+def test_a_key_that_was_enabled_again_gets_a_new_quarantine(stand, key):
+    revoke(stand)
+    set_disabled(stand, key, False)
+    assert not is_deleted_after(stand, key, 10)
+    set_disabled(stand, key, True)
+    assert not is_deleted_after(stand, key, 6.9)
+    assert is_deleted_after(stand, key, 0.2)
+
+
+@pytest.mark.parametrize("case", ["configured again", "shared", "shared later", "handed over"])
+def test_a_needed_key_stays(stand, key, case):
+    if case == "shared":
+        stand.put(stand.value("shop"), "billing")
+        run(stand, "run", "--once", code=3)
+    revoke(stand)
+    if case == "configured again":
+        stand.write(["billing", "shop"], POLICY)
+    elif case == "shared later":
+        stand.put(stand.value("shop"), "billing")
+    elif case == "handed over":
+        set_disabled(stand, key, False)
+        run(stand, "remove", "shop", "--yes")
+    set_disabled(stand, key, True)
+    assert not is_deleted_after(stand, key, 8, code=None)
+    assert not is_deleted_after(stand, key, 8, code=None)
+
+
+@pytest.mark.parametrize("how", ["add", "edit"])
+def test_the_service_returns_with_its_limit_and_without_a_warning(stand, key, how):
+    revoke(stand)
+    assert is_deleted_after(stand, key, 8)
+    if how == "add":
+        output = run(stand, "add", "secret/apps/shop", "--yes")
+        assert "shop: created the key" in output
+        assert "gets no target" not in output
+    else:
+        stand.write(["billing", "shop"], POLICY)
+    run(stand, "run", "--once")
+    assert stand.sandbox.account.works(stand.served("shop"))
+    assert stand.issued()[stand.served("shop")]["limit"] == 20
+    assert stand.document("status")["incidents"] == []

@@ -1,0 +1,164 @@
+"""A daemon applies the edit of `add` or `remove`, and no other edit."""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import contextmanager
+
+import pytest
+
+from rotator.daemon.jobs import Job
+from rotator.services.common import daemon_reload
+from rotator.wiring.approved_edits import locate_approval
+from tests.support.daemon.harness import running, wait_until_resynced
+from tests.support.scenarios.existing_keys import run
+from tests.support.stand import eventually
+
+APPLIED = "has applied this change"
+LIMIT = ("add", "--name", "shop", "--limit", "5/month", "--yes")
+HOOK = '[[hook]]\non = "before_disable"\ncall = ["true"]\n'
+WEBHOOK = '[[hook]]\non = "published"\ncall = "http://127.0.0.1:9/"\nsecret = { env = "SIGNING" }\n'
+
+
+@pytest.fixture(autouse=True)
+def _installed(stand, monkeypatch):
+    monkeypatch.setattr(daemon_reload, "_POLL_SECONDS", 0.02)
+    monkeypatch.setattr(daemon_reload, "_MAX_WAIT_SECONDS", 120.0)  # for a busy machine
+    stand.write(["billing", "shop"])
+    run(stand, "run", "--once")
+
+
+@contextmanager
+def following(stand):
+    """Run a daemon whose file a thread follows, as the main thread of `rotator run` does."""
+    done = threading.Event()
+
+    def follow():
+        while not done.wait(0.02):
+            daemon.follow_file(done.is_set)
+
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        eventually(lambda: "is running" in run(stand, "status"), "the daemon is recorded")
+        thread = threading.Thread(target=follow)
+        thread.start()
+        try:
+            yield daemon
+        finally:
+            done.set()
+            thread.join()
+
+
+def append(stand, text):
+    stand.path.write_text(stand.path.read_text() + text)
+
+
+def list_names(daemon):
+    return [target.name for target in daemon.state.config.targets]
+
+
+def wait_for_status(stand, text):
+    eventually(lambda: text in run(stand, "status", code=None), text)
+
+
+def test_the_daemon_applies_a_limit_and_a_new_target(stand):
+    stand.put(stand.make_key(), "new")
+    with following(stand) as daemon:
+        assert APPLIED in run(stand, *LIMIT)
+        eventually(lambda: stand.issued()[stand.served("shop")]["limit"] == 5, "the limit is set")
+        output = run(stand, "add", "secret/apps/new", "--yes")
+        assert APPLIED in output
+        assert "SIGHUP" not in output + run(stand, "status")
+        assert list_names(daemon) == ["billing", "shop", "new"]
+    assert locate_approval(stand.path).stat().st_mode & 0o777 == 0o644
+    run(stand, "uninstall", "--yes")
+    assert not locate_approval(stand.path).exists()
+
+
+def test_without_a_daemon_no_approval_is_written(stand):
+    assert "has not" not in run(stand, *LIMIT)
+    assert not locate_approval(stand.path).exists()
+
+
+def test_a_revocation_is_no_outage_and_creates_no_key(stand):
+    with following(stand) as daemon:
+        keys = stand.issued().keys()
+        output = run(stand, "remove", "shop", "--revoke", "--yes")
+        assert APPLIED in output
+        assert "may keep the target" not in output
+        assert list_names(daemon) == ["billing"]
+    assert stand.issued().keys() == keys
+    assert stand.issued()[stand.served("shop")]["disabled"]
+    events = [event["event"] for event in stand.events()]
+    assert events.index("process.reload") < events.index("key.disable")
+
+
+def test_a_manual_edit_is_shown_and_keeps_a_command_s_edit_waiting(stand):
+    with following(stand) as daemon:
+        append(stand, HOOK)
+        wait_for_status(stand, "has not loaded the latest edit")
+        assert f"SIGHUP to process {os.getpid()}" in run(stand, "check", "--strict")
+        assert "because the file has other edits too" in run(stand, "remove", "shop", "--yes")
+        run(stand, "run", "--once")  # must not hide the daemon
+        assert (list_names(daemon), daemon.state.config.hooks) == (["billing", "shop"], ())
+        assert "SIGHUP" in run(stand, "status")
+        daemon.reload()
+        eventually(lambda: "SIGHUP" not in run(stand, "status"), "the reload is recorded")
+        assert len(daemon.state.context.hooks.find("billing")) == 1
+
+
+def test_an_earlier_approval_does_not_cover_the_same_manual_edit(stand):
+    original = stand.path.read_text()
+    with following(stand) as daemon:
+        assert APPLIED in run(stand, "remove", "shop", "--yes")
+        edited = stand.path.read_text()
+        stand.path.write_text(original)
+        daemon.reload()
+        stand.path.write_text(edited)
+        wait_for_status(stand, "SIGHUP")
+        assert list_names(daemon) == ["billing", "shop"]
+
+
+def test_a_command_that_is_killed_after_its_edit_leaves_the_edit_shown(stand, monkeypatch):
+    def die(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(daemon_reload, "approve_edit", die)
+    with following(stand) as daemon:
+        run(stand, "remove", "shop", "--yes", code=None)
+        wait_for_status(stand, "SIGHUP")
+        assert list_names(daemon) == ["billing", "shop"]
+
+
+def test_an_approval_that_cannot_be_written_is_named(stand):
+    locate_approval(stand.path).mkdir()
+    with following(stand):
+        assert ".reload cannot be written (Is a directory): reload it" in run(stand, *LIMIT)
+
+
+@pytest.mark.parametrize("has_variable", [True, False])
+def test_a_hook_needs_a_restart_only_if_the_daemon_lacks_its_secret(
+    stand, monkeypatch, has_variable
+):
+    if has_variable:
+        monkeypatch.setenv("SIGNING", "secret")
+    with following(stand) as daemon:
+        append(stand, WEBHOOK)
+        wait_for_status(stand, "systemctl reload" if has_variable else "systemctl restart")
+        daemon.reload()
+        assert len(daemon.state.config.hooks) == has_variable
+
+
+def test_both_replicas_apply_an_edit_and_neither_hides_the_other_s_unloaded_edit(stand):
+    with following(stand) as first, following(stand) as second:
+        assert APPLIED in run(stand, "remove", "shop", "--yes")
+        eventually(lambda: list_names(first) == list_names(second) == ["billing"], "both reload")
+        append(stand, HOOK)
+        wait_for_status(stand, "has not loaded")
+        first.reload()
+        eventually(lambda: second._liveness._digests.has_unloaded_edit, "the edit is seen")
+        for daemon in (first, second, first):
+            daemon._jobs[Job.LIVENESS].start()
+            daemon._jobs[Job.LIVENESS].join(30)
+        assert "has not loaded" in run(stand, "status")
