@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import ClassVar
 
+from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.reasons import Reason
@@ -38,10 +39,6 @@ def read_last_key(ledger: Ledger) -> RevokedLastKey | None:
     return None
 
 
-def forget_last_key(ledger: Ledger) -> Ledger:
-    return ledger.with_extension(_REVOKED_LAST_KEY, None)
-
-
 def find_revoked_key(target: Target, ledger: Ledger) -> str | None:
     """Return the hash of a revoked target's last key, or None if the target is configured again."""
     record = None if target.is_configured else read_last_key(ledger)
@@ -54,10 +51,21 @@ def find_deleted_last_key(ledger: Ledger) -> RetiringKey | None:
     return next((key for key in ledger.deleted if record and key.hash == record.hash), None)
 
 
-def is_deleted_last_key(ledger: Ledger | None, key_hash: str | None) -> bool:
-    """Return whether a field with this key counts as empty, so that a target can return."""
-    key = find_deleted_last_key(ledger) if ledger is not None else None
-    return key is not None and key.hash == key_hash
+def is_still_revoked(ledger: Ledger | None, key_hash: str | None, key: IssuedKey | None) -> bool:
+    """Return whether a key is the revoked last key, and is deleted (`key` is None) or disabled."""
+    record = read_last_key(ledger) if ledger is not None else None
+    return record is not None and record.hash == key_hash and (key is None or key.disabled)
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetLastKey:
+    """Remove the record, so that the key stays."""
+
+    audit_name: ClassVar[str] = "remove_target"
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger without the record, unless the key is already on its way out."""
+        return ledger.with_extension(_REVOKED_LAST_KEY, None) if ledger.served else ledger
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,7 +99,7 @@ def test_a_manual_edit_is_shown_and_keeps_a_command_s_edit_waiting(stand):
         append(stand, HOOK)
         wait_for_status(stand, "has not loaded the latest edit")
         assert f"SIGHUP to process {os.getpid()}" in run(stand, "check", "--strict")
-        assert "because the file has other edits too" in run(stand, "remove", "shop", "--yes")
+        assert "because the file has another edit" in run(stand, "remove", "shop", "--yes")
         run(stand, "run", "--once")  # must not hide the daemon
         assert (list_names(daemon), daemon.state.config.hooks) == (["billing", "shop"], ())
         assert "SIGHUP" in run(stand, "status")
@@ -131,10 +131,44 @@ def test_a_command_that_is_killed_after_its_edit_leaves_the_edit_shown(stand, mo
         assert list_names(daemon) == ["billing", "shop"]
 
 
+def test_a_daemon_catches_up_with_several_commands(stand, monkeypatch):
+    monkeypatch.setattr(daemon_reload, "_MAX_WAIT_SECONDS", 0.0)
+    with running(stand) as daemon:
+        eventually(lambda: "is running" in run(stand, "status"), "the daemon is recorded")
+        assert "has not confirmed" in run(stand, *LIMIT)
+        run(stand, "remove", "billing", "--yes")
+        daemon.follow_file(lambda: False)
+        assert [(one.name, one.key.limit) for one in daemon.state.config.targets] == [("shop", 5)]
+
+
+def test_a_replica_follows_although_the_recorded_daemon_has_stopped(stand):
+    with following(stand) as survivor:
+        with running(stand) as other:
+            eventually(lambda: other._liveness._recorded_digests, "the other daemon is recorded")
+        run(stand, "remove", "shop", "--yes")
+        eventually(lambda: list_names(survivor) == ["billing"], "the edit is applied")
+
+
+def test_the_daemon_waits_for_a_first_push_but_another_command_does_not(embedded):
+    embedded.write(["billing", "shop"])
+    run(embedded, "run", "--once")
+    log, gate = embedded.folder / "log", embedded.folder / "gate"
+    push = f"cat > /dev/null; echo >> {log}; while [ ! -e {gate} ]; do sleep 0.05; done"
+    with following(embedded) as daemon:
+        adding = embedded.start("add", "--name", "ci", "--push", push, "--yes")
+        eventually(log.exists, "the push has begun")
+        daemon.follow_file(lambda: False)
+        assert list_names(daemon) == ["billing", "shop"]
+        assert APPLIED in run(embedded, "remove", "shop", "--yes")
+        gate.touch()
+        assert APPLIED in " ".join(adding.communicate(timeout=120)[0].split())
+        assert list_names(daemon) == ["billing", "ci"]
+
+
 def test_an_approval_that_cannot_be_written_is_named(stand):
     locate_approval(stand.path).mkdir()
     with following(stand):
-        assert ".reload cannot be written (Is a directory): reload it" in run(stand, *LIMIT)
+        assert ".reload cannot be written (Is a directory): reload the" in run(stand, *LIMIT)
 
 
 @pytest.mark.parametrize("has_variable", [True, False])

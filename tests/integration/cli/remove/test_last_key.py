@@ -82,10 +82,22 @@ def test_a_needed_key_stays(stand, key, case):
     assert not is_deleted_after(stand, key, 8, code=None)
 
 
-@pytest.mark.parametrize("how", ["add", "edit"])
-def test_the_service_returns_with_its_limit_and_without_a_warning(stand, key, how):
+@pytest.mark.parametrize("undo", ["remove", "configure"])
+def test_the_revocation_is_forgotten_after_a_plain_removal_or_a_return(stand, key, undo):
     revoke(stand)
-    assert is_deleted_after(stand, key, 8)
+    if undo == "remove":
+        run(stand, "remove", "shop", "--yes")
+    else:
+        stand.write(["billing", "shop"], POLICY)
+        run(stand, "run", "--once", code=3)
+        stand.write(["billing"], POLICY)
+    assert not is_deleted_after(stand, key, 8)
+
+
+@pytest.mark.parametrize(("how", "days"), [("add", 1), ("add", 8), ("edit", 8)])
+def test_the_service_returns_with_its_limit_and_without_a_warning(stand, key, how, days):
+    revoke(stand)
+    assert is_deleted_after(stand, key, days) is (days > 7)
     if how == "add":
         output = run(stand, "add", "secret/apps/shop", "--yes")
         assert "shop: created the key" in output

@@ -78,9 +78,9 @@ def test_revoking_warns_before_the_confirmation_if_the_daemon_will_not_follow(st
     record_daemon(stand)
     warning = remove(stand, "--revoke")
     assert f"the daemon on web-1 may keep the target {NAME}" in warning
-    assert "without --revoke, and reload it there" in warning
+    assert "without --revoke, and reload the daemon there" in warning
     assert "outage" not in remove(stand, "--yes")
-    assert "To avoid that, first reload it there" in remove(stand, "--revoke")
+    assert "To avoid that, first reload the daemon there" in remove(stand, "--revoke")
     record_daemon(stand)
     assert "outage" not in remove(stand, "--revoke")
     assert not stand.issued()[first_key]["disabled"]

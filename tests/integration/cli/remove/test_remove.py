@@ -512,12 +512,12 @@ def test_a_customer_s_key_is_not_taken_for_a_leftover_if_the_database_is_lost(us
     assert key in working(user)
 
 
-def test_a_file_with_the_deleted_key_gets_a_new_key(user, one_clock):
+@pytest.mark.parametrize("days", [1, 8])
+def test_a_file_with_the_revoked_key_gets_a_new_key(user, one_clock, days):
     user.add(".env")
     user.run("remove", "billing", "--revoke", "--yes")
-    user.wait(days=8)
-    assert user.stand.issued()[user.hash(user.key)]["deleted"]
-    assert "with the deleted key's settings, from the next run" in user.add(".env")
-    user.run("run", "--once")
+    user.wait(days=days)
+    assert user.stand.issued()[user.hash(user.key)]["deleted"] is (days > 3)
+    assert "a new key with the revoked key's settings" in user.add(".env")
     assert user.key not in user.env.read_text()
     user.run("status")

@@ -159,14 +159,16 @@ def test_beside_a_daemon_one_command_adds_a_service_and_one_decommissions_it(
     assert daemon.returncode == 0, log
 
 
-@pytest.mark.parametrize("lacks", ["create", "update"])
-def test_no_key_is_created_while_the_policy_denies_its_write(company, stand, lacks):
+@pytest.mark.parametrize("existing", [None, "data", "metadata"])
+def test_no_key_is_created_while_the_policy_denies_its_write(company, stand, existing):
+    lacks = "update" if existing else "create"
     policy = company.print_policy("--prefix", f"{company.folder}/apps")
     path = f"secret/data/{company.name}/apps/shop"
     granted = '"read", "update"' if lacks == "create" else '"read", "create"'
     company.grant(f'{policy}\npath "{path}" {{ capabilities = [{granted}] }}')
-    if lacks == "update":
-        company.admin.write_data(path, data={"data": {"OTHER": "text"}})
+    if existing:
+        content = {"data" if existing == "data" else "custom_metadata": {"OTHER": "text"}}
+        company.admin.write_data(path.replace("/data/", f"/{existing}/"), data=content)
     run(stand, "add", f"{company.folder}/apps/shop", "--create", "--yes")
     assert f"needs {lacks} on {path}" in run(stand, "run", "--once", code=1)
     assert len(stand.issued()) == 1
