@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
+from tests.support.stand import Stand
 
 GROUP = """
 [[group]]
@@ -34,3 +35,13 @@ def edit_state(embedded, name, edit):
 
 def set_local_clock(monkeypatch, shift):
     monkeypatch.setattr(SystemClock, "now", lambda _: datetime.now(UTC) + shift)
+
+
+def vault_twin(embedded, **options):
+    """Return a stand with the same targets and audit trail, whose `vault.toml` uses Vault."""
+    text = embedded.path.read_text()
+    twin = Stand(embedded.folder, embedded.sandbox, embedded.times)
+    twin.path = embedded.folder / "vault.toml"
+    twin.write(**options)
+    embedded.path.write_text(text)
+    return twin

@@ -99,7 +99,7 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
 @pytest.mark.parametrize(
     ("words", "expected_message"),
     [
-        (["--limit", "70"], "assign a plan, or use --until for a temporary limit increase"),
+        (["--limit", "70"], "assign a plan, or raise the limit with --until DAY"),
         (["--plan", "gold"], "plan must be one of free, pro"),
         (["--limit", "40", "--until", "friday"], "already has a limit of $50"),
         (["--limit", "70/day", "--until", "friday"], "or a --limit without a period"),

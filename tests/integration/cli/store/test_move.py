@@ -26,9 +26,9 @@ from rotator.errors import TransientError
 from rotator.ports import LedgerRecord
 from rotator.resources import find_shipped_file
 from rotator.services.store_move.references import rebase_parts
-from tests.integration.embedded.harness import GROUP, edit_state, run
+from tests.integration.embedded.harness import GROUP, edit_state, run, vault_twin
 from tests.support.docs.guides import section_of
-from tests.support.stand import FIELD, Stand
+from tests.support.stand import FIELD
 
 
 def rotate_twice(embedded):
@@ -42,16 +42,6 @@ def rotate_twice(embedded):
 def list_customers(stand):
     """Return the table of customers, without the ages that grow during a test."""
     return re.sub(r"\w+ ago|just now", "", run(stand, "customer", "list"))
-
-
-def vault_twin(embedded, **options):
-    """Return a stand with the same targets and audit trail, whose `vault.toml` uses Vault."""
-    text = embedded.path.read_text()
-    twin = Stand(embedded.folder, embedded.sandbox, embedded.times)
-    twin.path = embedded.folder / "vault.toml"
-    twin.write(**options)
-    embedded.path.write_text(text)
-    return twin
 
 
 def documented_commands(section):

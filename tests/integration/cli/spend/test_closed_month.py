@@ -1,0 +1,200 @@
+"""A closed month has each customer's plan and state at its end."""
+
+from __future__ import annotations
+
+import csv
+import random
+import time
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.keys.model import get_limit_period_end
+from rotator.daemon.jobs import Job
+from rotator.daemon.loop import Daemon
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.integration.embedded.harness import vault_twin
+from tests.support.clock import skip_sleeps
+from tests.support.daemon.harness import running, wait_until_resynced
+from tests.support.scenarios.customers import GROUP, PLANS, patch, spend
+from tests.support.scenarios.existing_keys import run
+from tests.support.stand import eventually
+
+pytestmark = pytest.mark.usefixtures("fixed_date")
+
+HOUR = timedelta(hours=1)
+GROUPS = GROUP + PLANS
+
+
+@pytest.fixture
+def time_zone(monkeypatch):
+    def set_zone(name):
+        monkeypatch.setenv("TZ", name)
+        time.tzset()
+
+    set_zone("UTC")
+    yield set_zone
+    monkeypatch.undo()
+    time.tzset()
+
+
+@pytest.fixture
+def shop(stand, monkeypatch, time_zone):
+    return open_shop(stand, monkeypatch)
+
+
+def open_shop(stand, monkeypatch):
+    skip_sleeps(stand.times, monkeypatch.setattr)
+    stand.write([], 'every = "365d"', more=GROUPS)
+    run(stand, "customer", "add", "acme", "idle", "--plan", "pro")
+    run(stand, "run", "--once")
+    return stand
+
+
+def end_month(stand, after=HOUR):
+    """Go to just after the end of this month, and return its name."""
+    now = stand.times()
+    stand.times.advance(get_limit_period_end("monthly", now) - now + after)
+    return f"{now:%Y-%m}"
+
+
+def export(stand, *period):
+    result = stand.call("spend", *(period or ["--last-month"]), "--by", "customer", "--csv")
+    assert result.exit_code == 0, result.output
+    rows = csv.DictReader(result.stdout.splitlines())
+    return {row["name"].partition("/")[2]: (row["plan"], row["state"]) for row in rows}
+
+
+def change_plan_often(stand):
+    for plan in ("free", "pro") * 6 + ("free",):
+        run(stand, "customer", "set", "idle", "--plan", plan)
+
+
+BOTH = {"acme": ("pro", "active"), "idle": ("pro", "active")}
+
+
+def test_with_a_daemon_each_row_equals_the_shop_s_own_record(stand, monkeypatch, time_zone):
+    """Customers come, change plans, leave and return, immediately or with the next month."""
+    skip_sleeps(stand.times, monkeypatch.setattr)
+    monkeypatch.setattr(Daemon, "_schedule_periodic_jobs", lambda _: None)
+    stand.write([], 'every = "365d"', more=f"{GROUP}max_ended = 100\n{PLANS}")
+    rng = random.Random(1)
+    books, scheduled, changed, expected = {}, {}, set(), {}
+
+    def act(name):
+        plan, state = books.get(name, (None, None))
+        first = f"{get_limit_period_end('monthly', stand.times()):%Y-%m-%d}"
+        other = "free" if plan == "pro" else "pro"
+        action = rng.choice(("plan", "plan later", "end", "end later", "suspend"))
+        scheduled.pop(name, None)
+        if state != "active":
+            settings = {"plan": other, "state": "active"}
+        elif action == "plan later":
+            settings = {"plan": f"{plan} until {first} then {other}", "state": state}
+            scheduled[name] = (other, state)
+        elif action == "end later":
+            settings = {"plan": plan, "state": f"active until {first} then ended"}
+            scheduled[name] = (plan, "ended")
+        else:
+            new_state = {"plan": "active", "end": "ended", "suspend": "suspended"}[action]
+            settings = {"plan": other if action == "plan" else plan, "state": new_state}
+        books[name] = (settings["plan"].split()[0], settings["state"].split()[0])
+        changed.update([name] * (books[name][1] != state))
+        patch(stand, **{name: settings})
+
+    def resync(daemon):
+        daemon._jobs[Job.RESYNC].start()
+        daemon._jobs[Job.RESYNC].join(60)
+        eventually(lambda: not daemon.is_changing(), "the changes are applied")
+
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        for _ in range(2):
+            for _ in range(5):
+                stand.times.advance(timedelta(days=2))
+                for name in rng.sample("abcdefghij", 6):
+                    act(name)
+                resync(daemon)
+            rows = {name: row for name, row in books.items() if name in changed or "active" in row}
+            expected[end_month(stand, timedelta(minutes=1))] = rows
+            resync(daemon)
+            assert scheduled
+            books |= scheduled
+            scheduled.clear()
+            changed.clear()
+            stand.times.advance(HOUR)
+            resync(daemon)
+    assert {month: export(stand, "--month", month) for month in expected} == expected
+
+
+def test_the_record_outlasts_the_store_s_versions(shop):
+    end_month(shop)
+    change_plan_often(shop)
+    run(shop, "run", "--once")
+    assert export(shop) == BOTH
+
+
+@pytest.mark.parametrize("event", ["move", "restore"])
+def test_the_record_survives(embedded, monkeypatch, time_zone, event):
+    shop = open_shop(embedded, monkeypatch)
+    end_month(shop)
+    run(shop, "run", "--once")
+    if event == "move":
+        twin = vault_twin(shop, names=[], policy='every = "365d"', more=GROUPS)
+        run(shop, "store", "move-to-vault", str(twin.path), "--yes")
+        shop = twin
+    else:
+        backup = str(shop.folder / "backup")
+        run(shop, "store", "backup", backup)
+        run(shop, "store", "restore", backup, "--yes")
+    change_plan_often(shop)
+    assert export(shop) == BOTH
+
+
+def test_without_a_record_the_amounts_stay_and_no_later_plan_is_shown(shop):
+    spend(shop, "acme", 1)
+    run(shop, "run", "--once")
+    end_month(shop)
+    fault = Fault(kind=FaultKind.ERROR, path="*/spend/customers-*", status=403, count=None)
+    shop.sandbox.faults.add(fault)
+    run(shop, "customer", "set", "acme", "--plan", "free")
+    run(shop, "run", "--once")
+    shop.sandbox.faults.clear()
+    assert export(shop) == BOTH
+    change_plan_often(shop)
+    assert export(shop) == {"acme": ("", "")}
+    assert "are no longer known" in run(shop, "spend", "--last-month", "--by", "customer")
+
+
+def test_a_list_that_began_later_causes_no_warning(shop):
+    end_month(shop)
+    lists = GROUPS.replace('"secret/customers"', '["secret/customers", "secret/more"]')
+    shop.write([], 'every = "365d"', more=lists)
+    run(shop, "customer", "add", "later", "--plan", "pro")
+    run(shop, "run", "--once")
+    assert export(shop) == BOTH
+    assert "known" not in run(shop, "spend", "--last-month", "--by", "customer")
+
+
+def test_the_current_month_has_the_present_plans(shop):
+    spend(shop, "acme", 1)
+    last_day = f"{get_limit_period_end('monthly', shop.times()) - timedelta(days=1):%Y-%m-%d}"
+    run(shop, "customer", "set", "idle", "--plan", "free", "--from", last_day)
+    assert export(shop, "--month", f"{shop.times():%Y-%m}") == BOTH
+
+
+def test_last_month_fails_until_its_report_is_final_and_says_when_to_ask(shop, time_zone):
+    def ask(*period):
+        return run(shop, "spend", *(period or ["--last-month"]), code=1)
+
+    month = end_month(shop, -3 * HOUR)
+    time_zone("JST-9")
+    assert f"for {month} yet: rotator stores it at its first run or resync after" in ask()
+    shop.times.advance(3 * HOUR + timedelta(minutes=5))
+    run(shop, "run", "--once")
+    assert f"after {shop.times():%Y-%m-%d} 00:15 UTC" in ask()
+    shop.times.advance(timedelta(minutes=11))
+    assert "`rotator run --once` does so now" in ask()
+    run(shop, "run", "--once")
+    assert export(shop) == BOTH
+    assert "rotator did not run in that period" in ask("--month", "2020-01")
