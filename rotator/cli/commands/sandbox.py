@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import signal
 import threading
@@ -36,6 +37,12 @@ def _list_setup_commands(directory: Path) -> list[str]:
     ]
 
 
+def _parse_cost(value: str) -> float:
+    if not re.fullmatch(r"\$?(\d{1,4}(\.\d*)?|\.\d+)", value, re.ASCII):
+        raise click.BadParameter("must be an amount below 10,000, such as 0.50")
+    return float(value.removeprefix("$"))
+
+
 @click.command(
     params=[_port_option("--openrouter-port", "OpenRouter"), _port_option("--vault-port", "Vault")]
 )
@@ -44,6 +51,12 @@ def _list_setup_commands(directory: Path) -> list[str]:
 @click.option(
     "--sample-spending", is_flag=True, help="Add 30 keys with a month of made-up spending."
 )
+@click.option(
+    "--request-cost",
+    type=_parse_cost,
+    metavar="DOLLARS",
+    help="What each paid request costs, to rehearse a limit or an invoice.  [default: 0.00001]",
+)
 def sandbox(
     *,
     openrouter_port: int,
@@ -51,6 +64,7 @@ def sandbox(
     no_vault: bool,
     management_key: str | None,
     sample_spending: bool,
+    request_cost: float | None,
 ) -> int:
     """Simulate OpenRouter and Vault, to try rotator without an account.
 
@@ -62,6 +76,7 @@ def sandbox(
     Examples:
       rotator sandbox
       rotator sandbox --sample-spending
+      rotator sandbox --request-cost 0.50
       rotator sandbox --openrouter-port 8081 --vault-port 8200
     """
     from rotator.sandbox.sample_spending import add_sample_spending
@@ -89,6 +104,8 @@ def sandbox(
             "choose another port"
         )
         return exit_codes.FAILURE
+    if request_cost is not None:
+        services.account.completion_cost = request_cost
     if sample_spending:
         add_sample_spending(services.account, services.management_key)
     with services:
