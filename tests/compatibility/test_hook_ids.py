@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from rotator.adapters.hooks import ConfiguredHooks
 from rotator.config import SecretResolver, parse
 from rotator.wiring.runtime import _build_hooks
 
@@ -26,7 +27,7 @@ hook = [
 
 def test_each_kind_of_hook_has_the_id_that_0_19_0_gave_it(tmp_path: Path) -> None:
     config = parse(CONFIG, tmp_path / "config.toml")
-    hooks = _build_hooks(config, SecretResolver({}), None).find("shop")
+    hooks = ConfiguredHooks(_build_hooks(config, SecretResolver({}), None)).find("shop")
     assert [hook.id for hook in hooks] == [
         "2dbac693b0693cbc",
         "9c8b09c575105670",

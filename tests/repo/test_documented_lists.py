@@ -107,7 +107,7 @@ def test_every_value_that_a_setting_accepts_is_documented(option: str) -> None:
 
 def test_every_table_that_a_reload_can_change_is_listed() -> None:
     documented = SPAN.findall(part("docs/changes.md", "\nA reload can change ", " Other settings"))
-    changing = {*TABLE_MODELS} - {*_NON_RELOADABLE_TABLES, "hook", "notify"}
+    changing = {*TABLE_MODELS} - {*_NON_RELOADABLE_TABLES, "notify"}
     assert {re.findall(r"\w+", setting)[0] for setting in documented} == changing | {"workers"}
 
 

@@ -91,7 +91,7 @@ def test_the_advice_of_retire_revokes_the_key_of_a_held_and_suspended_customer(s
 def test_no_known_key_works_after_the_steps_of_the_manual(stand, advance_clock):
     steps = part("docs/leaked-key.md", "## If a person with access", "\n## ")
     commands = re.findall(r"`rotator ((?:rotate|retire) [^`]+)`", " ".join(steps.split()))
-    everything, if_held, if_skipped, retire = commands
+    if_held, if_skipped = commands  # `keys/test_creators.py` runs the commands of the blocks.
     stand.write(["shop", "search", "capped"], more=GROUP)
     stand.path.write_text(stand.path.read_text() + CAPPED)
     run(stand, "customer", "add", "acme")
@@ -102,11 +102,11 @@ def test_no_known_key_works_after_the_steps_of_the_manual(stand, advance_clock):
     hold(stand)
     known = set(stand.issued())
 
-    run(stand, *everything.split(), "--yes")
+    run(stand, "rotate", "--all", "--yes")
     run(stand, *if_held.replace("NAME", "shop").split())
     for name in ("capped", "acme"):
         run(stand, *if_skipped.replace("NAME", name).split())
-    run(stand, *retire.split(), "--yes")
+    run(stand, "retire", "--all", "--yes")
 
     run(stand, "customer", "resume", "acme")
     advance_clock(timedelta(days=32))
