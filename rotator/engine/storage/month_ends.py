@@ -6,6 +6,7 @@ cannot record that, because it is stored after the changes for the new month hav
 
 from __future__ import annotations
 
+from collections.abc import Container
 from contextlib import suppress
 from datetime import datetime, timedelta
 
@@ -15,7 +16,7 @@ from rotator.core.customers.month_ends import (
     encode_subscriptions,
     list_subscriptions,
 )
-from rotator.core.customers.roster import Roster, decode_roster
+from rotator.core.customers.roster import decode_roster
 from rotator.core.keys.model import get_limit_period_end, get_limit_period_start
 from rotator.engine.context import Context, log
 from rotator.engine.storage.documents import write_document
@@ -38,10 +39,12 @@ def is_from_earlier_month(record: LedgerRecord, now: datetime) -> bool:
     return record.created_time is not None and record.created_time < month_start
 
 
-def record_month_end(context: Context, roster_name: str, roster: Roster, now: datetime) -> None:
-    """Record the roster as that of the end of the month before `now`. A failure is only logged."""
+def record_month_end(
+    context: Context, roster_name: str, record: LedgerRecord, listed: Container[str], now: datetime
+) -> None:
+    """Record a roster as that of the end of the month before `now`. A failure is only logged."""
     at = get_limit_period_start("monthly", now) - timedelta.resolution
-    document = encode_subscriptions(list_subscriptions(roster, at))
+    document = encode_subscriptions(_list_stored(record, listed, at))
     try:
         write_document(context, _name_document(at, roster_name), document, 0, "spending")
     except (ServiceError, AuditUnavailableError) as error:
@@ -49,30 +52,27 @@ def record_month_end(context: Context, roster_name: str, roster: Roster, now: da
 
 
 def read_subscriptions(
-    ledgers: LedgerStore, roster_name: str, at: datetime
+    ledgers: LedgerStore, roster_name: str, listed: Container[str], at: datetime
 ) -> Subscriptions | None:
-    """Return a list's subscriptions at a month's last moment or now, or None if they are unknown."""
-    with suppress(ServiceError, KeyError, TypeError, ValueError):  # The amounts need none of this.
+    """Return a list's subscriptions at a month's last moment or now, or None if they are lost."""
+    with suppress(KeyError, TypeError, ValueError):  # The amounts need none of this.
         if (document := ledgers.read(_name_document(at, roster_name)).document) is not None:
             return decode_subscriptions(document)
-        if (roster := _read_roster_at(ledgers, roster_name, at)) is not None:
-            return list_subscriptions(roster, at)
+        record = ledgers.read(roster_name)
+        if not record.version:
+            return {}
+        # Without a record, the roster must be among the few versions that a store keeps.
+        end = get_limit_period_end("monthly", at) or at
+        while record.document is not None and record.created_time is not None:
+            if record.created_time < end:
+                return _list_stored(record, listed, at)
+            if record.version == 1:  # The list is newer, or else its store was moved.
+                customers = decode_roster(record.document).customers.values()
+                return {} if all(customer.since > at for customer in customers) else None
+            record = ledgers.read(roster_name, record.version - 1)
     return None
 
 
-def _read_roster_at(ledgers: LedgerStore, name: str, at: datetime) -> Roster | None:
-    """Return the roster at a time, as long as that is among the few versions that a store keeps."""
-    end = (
-        get_limit_period_end("monthly", at) or at
-    )  # A month that is not over has the latest version.
-    record = ledgers.read(name)
-    if not record.version:
-        return Roster()
-    while record.document is not None and record.created_time is not None:
-        if record.created_time < end:
-            return decode_roster(record.document)
-        if record.version == 1:  # The list is newer, or else its store was moved.
-            customers = decode_roster(record.document).customers.values()
-            return Roster() if all(customer.since > at for customer in customers) else None
-        record = ledgers.read(name, record.version - 1)
-    return None
+def _list_stored(record: LedgerRecord, listed: Container[str], at: datetime) -> Subscriptions:
+    roster = decode_roster(record.document or {})
+    return list_subscriptions(roster, record.created_time or at, listed, at)

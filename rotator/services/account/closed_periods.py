@@ -10,8 +10,7 @@ from rotator.core.customers.month_ends import Subscription, Subscriptions
 from rotator.core.formatting import format_names
 from rotator.core.keys.model import RESET_LAG, get_limit_period_end, get_limit_period_start
 from rotator.core.spending.usage import PeriodLength
-from rotator.core.target import AccessState
-from rotator.engine.customers.store import roster_document_name
+from rotator.engine.customers.store import reveal_list_fields, roster_document_name
 from rotator.engine.storage.month_ends import read_subscriptions
 from rotator.services.common.clock import current_time
 from rotator.wiring import Runtime
@@ -29,12 +28,13 @@ def read_month(
     for group in (group for group in runtime.config.groups if group.is_primary):
         for path in group.members:
             roster_name = roster_document_name(group, path)
-            listed = read_subscriptions(runtime.ledgers, roster_name, at)
-            unknown += [path] if listed is None else []
-            for customer, subscription in (listed or {}).items():
-                # A customer who has moved to another list has an entry in both.
+            listed = reveal_list_fields(runtime.secrets.read(path))
+            subscriptions = read_subscriptions(runtime.ledgers, roster_name, listed, at)
+            unknown += [path] if subscriptions is None else []
+            for customer, subscription in (subscriptions or {}).items():
+                # A customer who has moved is in both rosters. `find_customer_list` chooses likewise.
                 known = found.get(name := f"{group.name}/{customer}")
-                if known is None or _rank(subscription) > _rank(known):
+                if known is None or (subscription.is_listed and not known.is_listed):
                     found[name] = subscription
     unknown = unknown or sorted(spenders - found.keys())
     if unknown and end <= now:
@@ -43,10 +43,6 @@ def read_month(
             "longer known, so their columns are empty, and customers who spent nothing may be missing"
         )
     return found
-
-
-def _rank(subscription: Subscription) -> tuple[bool, bool]:
-    return subscription.state is AccessState.ACTIVE, subscription.is_billable
 
 
 def explain_missing_report(period: str, now: datetime) -> str:

@@ -198,3 +198,47 @@ def test_last_month_fails_until_its_report_is_final_and_says_when_to_ask(shop, t
     run(shop, "run", "--once")
     assert export(shop) == BOTH
     assert "rotator did not run in that period" in ask("--month", "2020-01")
+
+
+@pytest.mark.parametrize("lists", [("customers", "more"), ("more", "customers")])
+def test_a_customer_who_has_moved_to_another_list_is_billed_by_that_list(shop, lists):
+    members = str([f"secret/{name}" for name in lists])
+    shop.write([], 'every = "365d"', more=GROUPS.replace('"secret/customers"', members))
+    run(shop, "run", "--once")
+    shop.sandbox.vault.write("customers", {"acme": {"plan": "pro"}})
+    shop.sandbox.vault.write("more", {"idle": {"plan": "free"}})
+    run(shop, "run", "--once", code=None)
+    expected = BOTH | {"idle": ("free", "active")}
+    assert export(shop, "--month", f"{shop.times():%Y-%m}") == expected
+    end_month(shop)
+    run(shop, "run", "--once", code=None)
+    assert export(shop) == expected
+
+
+def test_an_end_on_the_first_is_not_billed_although_rotator_applies_it_later(shop):
+    first = get_limit_period_end("monthly", shop.times())
+    patch(shop, idle={"state": f"active until {first:%Y-%m-%d} then ended"})
+    run(shop, "run", "--once")
+    for expected in (BOTH, {"acme": BOTH["acme"]}):
+        end_month(shop, 25 * HOUR)
+        run(shop, "run", "--once")
+        assert export(shop) == expected
+
+
+def test_a_stop_from_an_invalid_entry_outweighs_the_last_valid_schedule(shop):
+    patch(shop, idle={"state": "active until 2999-01-01 then ended"})
+    run(shop, "run", "--once")
+    shop.times.advance(25 * HOUR)
+    patch(shop, idle={"state": "suspended", "plan": "unknown"})
+    run(shop, "run", "--once", code=None)
+    end_month(shop)
+    run(shop, "run", "--once", code=None)
+    assert export(shop)["idle"] == ("pro", "suspended")
+
+
+def test_a_record_that_cannot_be_read_gives_no_incomplete_invoice(shop):
+    end_month(shop)
+    run(shop, "run", "--once")
+    shop.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/spend/customers-*", count=None))
+    result = shop.call("spend", "--last-month", "--by", "customer", "--csv")
+    assert (result.exit_code, result.stdout) == (1, "")
