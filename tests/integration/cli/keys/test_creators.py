@@ -58,7 +58,16 @@ def test_the_checklist_leaves_the_member_no_working_key_and_fails_no_request(sta
     assert run(stand, "history").count("(off-boarding)") == 5
 
 
-@pytest.mark.parametrize("command", [("keys", "--creator"), ("rotate", "--all", "--drop-creator")])
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("keys", "--creator"),
+        *(
+            ("rotate", "billing", flag, "--drop-creator")
+            for flag in ("--yes", "--dry-run", "--compromised")
+        ),
+    ],
+)
 def test_a_mistyped_id_is_refused(stand, keys, command):
     assert "no key has that creator" in run(stand, *command, "user_2abd", code=2)
     assert len(stand.issued()) == 2
@@ -101,14 +110,14 @@ def test_a_reason_is_masked_and_shortened_and_stops_no_revocation(stand, keys):
     assert ("x" * 400 in history, "x" * 500 in history, "\x1b" in history) == (True, False, False)
 
 
-@pytest.mark.parametrize("namesake", ["key", "target"])
+@pytest.mark.parametrize("namesake", ["key", "longer name", "target"])
 def test_a_name_that_begins_a_hash_disables_nothing(stand, keys, namesake):
     other = make_key(stand, name="production")
     name = hash_of(other)[:4]
-    if namesake == "key":
-        make_key(stand, name=name)
-    else:
+    if namesake == "target":
         stand.write([*CREATORS, name])
+    else:
+        make_key(stand, name=name if namesake == "key" else f"{name.upper()}-prod")
     assert "also begins the hash" in run(stand, "keys", "disable", name, "--yes", code=2)
     assert not any(key["disabled"] for key in stand.issued().values())
 
