@@ -62,6 +62,12 @@ def test_a_renewed_file_takes_effect_and_a_wrong_value_names_the_setting(user, g
     assert user.rotator("status").exit_code == 0
 
 
+@pytest.mark.parametrize("status", [401, 403])
+def test_a_gateway_s_refusal_names_the_setting(user, gateway, status):
+    gateway.response = Response(status, {"Content-Type": "text/html"}, b"<h1>No access</h1>")
+    assert "set or correct vault.headers" in " ".join(user.rotator("status").output.split())
+
+
 def test_an_error_that_repeats_a_value_does_not_show_it(user, gateway):
     gateway.response = Response(400, {}, json.dumps({"errors": [f"bad {VALUE}"]}).encode())
     result = user.rotator("status")
