@@ -39,7 +39,7 @@ def _list_setup_commands(directory: Path) -> list[str]:
 
 def _parse_cost(value: str) -> float:
     if not re.fullmatch(r"\$?(\d{1,4}(\.\d*)?|\.\d+)", value, re.ASCII):
-        raise click.BadParameter("must be an amount below 10,000, such as 0.50")
+        raise click.BadParameter("must be an amount from 0 to 9,999, such as 0.50")
     return float(value.removeprefix("$"))
 
 

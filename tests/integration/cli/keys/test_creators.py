@@ -12,7 +12,8 @@ import pytest
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.docs import guides
 from tests.support.paths import ROOT
-from tests.support.scenarios.existing_keys import hash_of, make_key, record_of, run
+from tests.support.scenarios.customers import GROUP
+from tests.support.scenarios.existing_keys import hash_of, import_rows, make_key, record_of, run
 
 pytestmark = [pytest.mark.organization, pytest.mark.usefixtures("fixed_date", "advance_clock")]
 
@@ -128,3 +129,20 @@ def test_an_ambiguous_name_disables_nothing(stand, keys, name, count):
         make_key(stand, name=name)
     assert "pass the hash" in run(stand, "keys", "disable", name, "--yes", code=2)
     assert not any(key["disabled"] for key in stand.issued().values())
+
+
+def test_a_skipped_target_s_later_key_lacks_the_creator_too(stand, keys):
+    run(stand, "hold", "billing", "--why", "release")
+    run(stand, "rotate", "--all", "--yes", "--drop-creator", LEAVER)
+    run(stand, "rotate", "billing")
+    assert record_of(stand, stand.value("billing"))["creator_user_id"] is None
+
+
+def test_a_customer_who_is_resumed_after_the_checklist_gets_no_key_of_the_member(stand):
+    stand.write([], more=GROUP)
+    import_rows(stand, f"acme,{make_key(stand, 1, creator_user_id=LEAVER, limit=20)},,active,")
+    run(stand, "customer", "suspend", "acme")
+    run(stand, "rotate", "customers/acme", "--compromised", "--drop-creator", LEAVER)
+    run(stand, "customer", "resume", "acme")
+    working = [key["creator_user_id"] for key in stand.issued().values() if not key["disabled"]]
+    assert working == [None]

@@ -1,0 +1,29 @@
+"""The members whom a target's next key does not inherit as its creator.
+
+It is an entry of `Ledger.extensions`, for a target that `rotate --drop-creator` gave no new key.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from rotator.core.ledger.model import Ledger
+
+DROPPED_CREATORS = "dropped_creators"
+
+
+def list_dropped_creators(ledger: Ledger) -> list[object]:
+    stored = ledger.get_extension(DROPPED_CREATORS)
+    return stored if isinstance(stored, list) else []
+
+
+@dataclass(frozen=True, slots=True)
+class DropCreator:
+    """Keep a member from becoming the creator of a later key."""
+
+    creator: str
+    audit_name = "look"
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        others = [known for known in list_dropped_creators(ledger) if known != self.creator]
+        return ledger.with_extension(DROPPED_CREATORS, [*others, self.creator])
