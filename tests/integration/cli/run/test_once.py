@@ -235,7 +235,7 @@ def test_a_run_suggests_no_rotation_if_none_waits_for_the_backoff(stand):
     stand.sandbox.account.read_only = True
     stand.call("rotate", "billing-api")
     output = stand.call("run", "--once").stdout
-    assert "Next retry in" in output
+    assert "does not retry a failed command" in output
     assert "rotator rotate" not in output
 
 
