@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
@@ -10,13 +11,21 @@ from typing import Any, Literal
 import pytest
 from playwright.sync_api import Browser, expect
 
+from rotator.core.monitoring.incidents import Incident
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.state import DaemonState, Outage
 from rotator.web import page as page_module
 from tests.e2e.browser.visits import FIND_GREEN, WIDTHS, serving, visiting
 from tests.support.fakes.clock import FakeClock
 from tests.support.samples.builders import DAY, HOUR, NOW
-from tests.support.samples.fleets import Sample, digest, fleet, healthy_snapshot, with_customers
+from tests.support.samples.fleets import (
+    Sample,
+    add_unhealthy_target,
+    digest,
+    fleet,
+    healthy_snapshot,
+    with_customers,
+)
 from tests.support.samples.spending import spending_state
 
 REFRESH_MS = page_module.REFRESH_SECONDS * 1000
@@ -119,6 +128,60 @@ def test_problems_are_visible_without_scrolling(browser: Browser) -> None:
                     box = visit.page.locator(selector).first.bounding_box()
                     assert box is not None
                     assert box["y"] + box["height"] <= height, (selector, width)
+
+
+def serve_outages_after_incidents():
+    """Serve three outages, a failing rotation and a key in its drain, after two incidents."""
+    sample = fleet(12)
+    for number in (0, 56, 112, 1):
+        add_unhealthy_target(sample, number)
+    sample.add(healthy_snapshot(3, age=DAY + HOUR / 4))
+    state = sample.state(FakeClock(NOW))
+    state.context.fleet.incidents.latest = tuple(
+        Incident(target.name, target.secret.path, NOW - HOUR, "Its key was deleted, and replaced.")
+        for target in list(sample.targets.values())[4:6]
+    )
+    return serving(sample, state)
+
+
+@pytest.mark.parametrize("width", list(WIDTHS))
+def test_what_is_down_comes_before_past_incidents(width: str, browser: Browser) -> None:
+    with (
+        serve_outages_after_incidents() as address,
+        visiting(browser, address, width=width) as visit,
+    ):
+        page = visit.page
+        expect(page.locator("h1")).to_have_text(
+            "Outage: billing-agent, billing-api, billing-summaries-2"
+        )
+        expect(page.locator("article h3").first).to_be_in_viewport()
+        heading = page.get_by_role("heading", name="Past incidents")
+        assert page.locator("article").last.bounding_box()["y"] < heading.bounding_box()["y"]
+        expect(page.get_by_role("list", name="Past incidents").locator("li")).to_have_count(2)
+        expect(page.locator("article").last).to_contain_text("Next retry in 9m")
+        draining = page.locator("li.row", has_text="mobile-api")
+        expect(draining).to_contain_text(re.compile("until at least .+, last used 35m ago"))
+
+
+@pytest.mark.parametrize("text", ["100", "C10", "customers/100"])
+def test_a_search_puts_the_exact_customer_first_with_its_limit(text: str, browser: Browser) -> None:
+    sample = fleet(1)
+    sample.add(healthy_snapshot(2, name="app-c10-100"))
+    exact = f"customers/{text.lower().rpartition('/')[2]}"
+    names = [*(f"{exact}{number}" for number in range(60)), exact.replace("/", "/0"), exact]
+    for name in names:
+        sample.add(healthy_snapshot(1, name=name))
+    sample.unreachable(sample.targets[names[0]], "vault: no route")
+    usage = dict.fromkeys(names, BudgetUsage(100, 100, 500, "monthly"))
+    usage[exact] = BudgetUsage(0, 0, 25, "monthly")
+    with serving(sample, budget_usage=usage) as address, visiting(browser, address) as visit:
+        page = visit.page
+        page.get_by_role("searchbox").fill(text)
+        page.get_by_role("button", name="Find").click()
+        expect(page.locator(".name").first).to_have_text(exact)
+        expect(page.locator("li.row").first.get_by_text("of $25")).to_be_in_viewport()
+        expect(page.locator(".spender .name").first).to_have_text(exact)
+        expect(page.locator(".spender").first).to_contain_text("of $25")
 
 
 def test_filters_search_and_pagination_work_without_javascript(browser: Browser) -> None:

@@ -19,7 +19,7 @@ from rotator.core.monitoring.own_problems import OwnProblemKind
 from rotator.daemon.controller.state import Outage
 from rotator.web.app import WebApp, WebRequest
 from tests.support.fakes.clock import FakeClock
-from tests.support.samples.builders import MINUTE, NOW
+from tests.support.samples.builders import NOW
 from tests.support.samples.fleets import fleet, sample_recorder
 from tests.support.samples.spending import spending_state
 
@@ -54,10 +54,9 @@ def view(**overrides):
 
 
 def test_an_unreachable_openrouter_is_in_every_view_and_is_the_headline():
-    context = fleet(0).state(FakeClock(NOW)).context
-    for minutes in (0, 1):
-        context.fleet.reachability.record_call(NOW + minutes * MINUTE, has_response=False)
-    counts, page, status = view(context=context)
+    assert view(listing_attempt=Attempt(0, CAUSE), listing_failures=(0.0, 59.0))[0] == {}
+    counts, page, status = view(listing_attempt=Attempt(0, CAUSE), listing_failures=(0.0, 60.0))
+    assert CAUSE in page
     assert counts == {"OPENROUTER_UNREACHABLE": 1}
     assert re.search(r"(?s)<h1[^>]*>(?:(?!</h1>).)*OpenRouter is unreachable", page)
     assert "OpenRouter is unreachable" in status

@@ -1,0 +1,111 @@
+"""The status page has the failures of commands, and the amounts of `rotator spend`."""
+
+import re
+from contextlib import closing
+
+import pytest
+
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.daemon.timed_daemon import TimedDaemon
+from tests.support.scenarios.customers import GROUP
+from tests.support.scenarios.existing_keys import hash_of, make_key
+from tests.unit.web.html import Page
+
+pytestmark = pytest.mark.usefixtures("fixed_date")
+
+SPENDING_POLLS = 660
+PAGE = '[http]\nlisten = "127.0.0.1:9464"\n'
+
+
+@pytest.fixture
+def daemon(stand, monkeypatch):
+    with closing(TimedDaemon(stand, monkeypatch)) as timed:
+        yield timed
+
+
+def read_spenders(daemon, **query):
+    return [row.text for row in Page(daemon.read_page(**query)).all("li", "spender")]
+
+
+def test_no_view_announces_a_retry_of_a_refused_manual_rotation(stand, daemon):
+    daemon.restart()
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", method="POST", status=403, count=None)
+    )
+    failed = stand.call("rotate", "billing-api", "--timeout", "1s")
+    assert failed.exit_code == 1
+    for text in (failed.stdout + failed.stderr, stand.call("status").stdout):
+        assert "Next retry" not in text
+    assert "rotator does not retry" in " ".join(stand.call("status", "billing-api").stdout.split())
+
+
+@pytest.mark.parametrize("cause", ["signal", "invalid key", "old key"])
+def test_a_retry_that_will_happen_is_announced(stand, daemon, cause):
+    daemon.restart()
+    if cause == "old key":
+        assert stand.call("rotate", "billing-api").exit_code == 0
+    for method in ("POST", "PATCH"):
+        refusal = Fault(
+            kind=FaultKind.ERROR, api="openrouter", method=method, status=403, count=None
+        )
+        stand.sandbox.faults.add(refusal)
+    if cause == "signal":
+        daemon.daemon.rotate_all()
+    elif cause == "invalid key":
+        stand.sandbox.account.set_deleted(stand.served())
+    else:
+        assert stand.call("retire", "billing-api", "--timeout", "1s").exit_code == 1
+    daemon.wait(300)
+    assert "Next retry" in Page(daemon.read_page()).one("article").text
+
+
+def test_a_leaked_key_that_cannot_be_disabled_is_called_leaked(stand, daemon):
+    daemon.restart()
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", status=403, count=None))
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="DELETE", status=403, count=None))
+    assert stand.call("rotate", "billing-api", "--compromised", "--timeout", "1s").exit_code == 1
+    daemon.wait(125)
+    assert "leaked and may still work" in Page(daemon.read_page()).one("article").text
+
+
+def test_a_workspace_without_targets_leaves_the_amounts_exact(stand, daemon):
+    stand.write(more=PAGE)
+    make_key(stand, 5, name="lab", workspace_id=stand.sandbox.account.add_workspace("Lab", "lab"))
+    daemon.restart()
+    daemon.wait(SPENDING_POLLS)
+    assert "$5 this month" in daemon.read_page()
+    assert "at least" not in daemon.read_page().lower().partition('id="spending"')[2]
+
+
+def test_the_total_has_removed_targets_and_keeps_at_least(stand, daemon):
+    stand.write(["billing", "chat", "search"], more=PAGE)
+    daemon.restart()
+    for name, amount in (("billing", 100), ("chat", 20), ("search", 3)):
+        stand.sandbox.account.spend(hash_of(stand.value(name)), amount)
+    daemon.wait(SPENDING_POLLS)
+    assert stand.call("remove", "search", "--yes").exit_code == 0
+    daemon.daemon.follow_file(lambda: False)
+    daemon.wait(SPENDING_POLLS)
+    assert "spent $123" in stand.call("spend").stdout
+    assert re.fullmatch(
+        r"All 2 targets .*\$123.00 this month", Page(daemon.read_page()).one("li", "sum").text
+    )
+
+    stand.sandbox.account.set_deleted(hash_of(stand.value("chat")))
+    daemon.wait(SPENDING_POLLS)
+    assert "spent at least $123" in stand.call("spend").stdout
+    page = daemon.read_page()
+    assert "at least $123.00" in page
+    assert "At least $123 this month" in page
+    assert "This month, at least" in page
+
+
+def test_every_key_has_a_row_and_a_stopped_spender_says_so(stand, daemon):
+    stand.write([], more=PAGE + GROUP)
+    make_key(stand, name="laptop")
+    for command in ("customer add acme", "customer suspend acme", "keys disable laptop --yes"):
+        assert stand.call(*command.split()).exit_code == 0
+    daemon.restart()
+    daemon.wait(SPENDING_POLLS)
+    assert "disabled" in read_spenders(daemon, q="laptop")[0]
+    assert "suspended" in read_spenders(daemon, q="acme")[0]
