@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from rotator.core.ledger.extensions import Extension
 from rotator.core.ledger.model import Ledger
-
-DROPPED_CREATORS = "dropped_creators"
 
 
 def list_dropped_creators(ledger: Ledger) -> list[object]:
-    stored = ledger.get_extension(DROPPED_CREATORS)
+    stored = ledger.get_extension(Extension.DROPPED_CREATORS)
     return stored if isinstance(stored, list) else []
 
 
@@ -26,4 +25,4 @@ class DropCreator:
 
     def apply(self, ledger: Ledger) -> Ledger:
         others = [known for known in list_dropped_creators(ledger) if known != self.creator]
-        return ledger.with_extension(DROPPED_CREATORS, [*others, self.creator])
+        return ledger.with_extension(Extension.DROPPED_CREATORS, [*others, self.creator])

@@ -12,11 +12,10 @@ from typing import ClassVar
 
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger import edits
+from rotator.core.ledger.extensions import Extension
 from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
-
-_REVOKED_LAST_KEY = "revoked_last_key"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +26,14 @@ class RevokedLastKey:
     at: datetime
 
     def store(self, ledger: Ledger) -> Ledger:
-        return ledger.with_extension(_REVOKED_LAST_KEY, [self.hash, int(self.at.timestamp())])
+        return ledger.with_extension(
+            Extension.REVOKED_LAST_KEY, [self.hash, int(self.at.timestamp())]
+        )
 
 
 def read_last_key(ledger: Ledger) -> RevokedLastKey | None:
     """Return the record, unless the target has served another key since."""
-    match ledger.get_extension(_REVOKED_LAST_KEY):
+    match ledger.get_extension(Extension.REVOKED_LAST_KEY):
         case [str() as key_hash, int() as seconds]:
             if ledger.served is None or ledger.served.hash == key_hash:
                 return RevokedLastKey(key_hash, datetime.fromtimestamp(seconds, UTC))
@@ -65,7 +66,7 @@ class ForgetLastKey:
 
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the ledger without the record, unless the key is already on its way out."""
-        return ledger.with_extension(_REVOKED_LAST_KEY, None) if ledger.served else ledger
+        return ledger.with_extension(Extension.REVOKED_LAST_KEY, None) if ledger.served else ledger
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from rotator.core.ledger.extensions import Extension
 from rotator.core.ledger.model import Ledger
-
-_IN_FLIGHT_UNTIL = "disable_in_flight_until"
-"""The entry of `Ledger.extensions` that maps a key's hash to a time, in seconds since the epoch."""
 
 MAX_DISABLE_IN_FLIGHT = timedelta(hours=1)
 """How long an attempt may still arrive, although its retry was confirmed."""
@@ -24,12 +22,12 @@ def with_disable_in_flight(ledger: Ledger, key_hash: str, until: datetime) -> Le
     """Return the ledger with a key's time, which never ends the wait for an earlier request."""
     times = _read_times(ledger)
     times[key_hash] = max(times.get(key_hash, 0), int(until.timestamp()))
-    return ledger.with_extension(_IN_FLIGHT_UNTIL, times)
+    return ledger.with_extension(Extension.DISABLES_IN_FLIGHT, times)
 
 
 def prune_disables_in_flight(ledger: Ledger) -> Ledger:
     """Return the ledger without the times of deleted keys."""
-    return ledger.with_extension(_IN_FLIGHT_UNTIL, _read_times(ledger) or None)
+    return ledger.with_extension(Extension.DISABLES_IN_FLIGHT, _read_times(ledger) or None)
 
 
 def is_disable_in_flight(ledger: Ledger, key_hash: str, now: datetime) -> bool:
@@ -41,6 +39,6 @@ def is_disable_in_flight(ledger: Ledger, key_hash: str, now: datetime) -> bool:
 
 
 def _read_times(ledger: Ledger) -> dict[str, int]:
-    stored = ledger.get_extension(_IN_FLIGHT_UNTIL)
+    stored = ledger.get_extension(Extension.DISABLES_IN_FLIGHT)
     entries = stored.items() if isinstance(stored, dict) else ()
     return {key: at for key, at in entries if isinstance(at, int) and ledger.tracks_key(key)}
