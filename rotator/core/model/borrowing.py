@@ -11,9 +11,14 @@ from collections.abc import Iterable
 from rotator.core.formatting import format_names, short_hash
 from rotator.core.keys.marker import GONE_INSTALLATION_ADVICE, parse_marker
 from rotator.core.keys.model import IssuedKey
-from rotator.core.ledger.model import Ledger
+from rotator.core.ledger.model import Ledger, ServedKey, TrackedKey
 from rotator.core.ledger.returned_keys import list_returned_keys
 from rotator.core.model.snapshot import ProcessIdentity
+
+
+def may_change_limit(entry: TrackedKey, *, has_other_users: bool) -> bool:
+    """Return whether a key is its target's alone. A new limit could otherwise stop another user."""
+    return not (has_other_users or (isinstance(entry, ServedKey) and entry.borrowed))
 
 
 def is_borrowed(identity: ProcessIdentity, ledger: Ledger | None, key: IssuedKey) -> bool:

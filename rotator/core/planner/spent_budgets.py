@@ -27,7 +27,7 @@ def mark_spent_budget(
     finding = Finding(Reason.BUDGET_SPENT, "Raise that budget at OpenRouter.")
     impact = "The served key's requests are rejected until the budget resets or is raised."
     status = replace(status, findings=(*status.findings, finding), consumer_impact=impact)
-    if not target.is_customer and 100 in target.key.notify_at:
+    if not target.is_customer and target.key.is_spent_limit_outage:
         outage = TargetOutage(OutageKind.BUDGET_SPENT, Reason.BUDGET_SPENT)
         status = replace(status, outages=(*status.outages, outage))
     return status.with_current_time(now)

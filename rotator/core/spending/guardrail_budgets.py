@@ -108,7 +108,7 @@ def report_guardrail_budget(
     elif not application.has_spent(policy, together=False):
         return AccountReport((), checked)
     assert budget is not None and budget.amount is not None  # noqa: PT018
-    is_outage = 100 in target.key.notify_at
+    is_outage = target.key.is_spent_limit_outage
     problem = AccountProblem(
         ProblemKind.BUDGET_SPENT if is_outage else ProblemKind.EXEMPT_BUDGET_SPENT,
         f"has spent its guardrail's budget of {format_limit(budget.amount, budget.reset)}, so "
