@@ -12,7 +12,7 @@ from rotator.core.keys.model import (
     get_limit_period_end,
     get_limit_period_start,
 )
-from rotator.core.spending.limits import count_against_limit
+from rotator.core.spending.budget import count_against_limit
 
 _DAY = timedelta(days=1)
 _WEEK = timedelta(days=7)

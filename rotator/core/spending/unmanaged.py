@@ -8,7 +8,7 @@ from datetime import datetime
 
 from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason, get_limit_period_end
 from rotator.core.keys.owner import classify_key
-from rotator.core.spending.limits import count_against_limit
+from rotator.core.spending.budget import count_against_limit
 from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET, Allowance, UsageSnapshot
 
 

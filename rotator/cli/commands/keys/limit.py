@@ -34,9 +34,9 @@ from rotator.core.formatting import (
     short_hash,
 )
 from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limit_period_end
+from rotator.core.spending.budget import count_against_limit
 from rotator.core.spending.cutoff import describe_key_cutoff
 from rotator.core.spending.key_rule import KeyRule
-from rotator.core.spending.limits import count_against_limit
 from rotator.errors import RotatorError
 from rotator.services.account.key_rule import RulePreview, RuleRequest, change_rule
 from rotator.services.account.keys import KeyLimitRequest, KeyListEntry, change_key_limit

@@ -1,0 +1,302 @@
+"""Builds a target's budget from a snapshot: the configured one, or that of its served key.
+
+Keys marked `is_limit_exempt` keep their own limits (`exemptions`). Their spending is counted only
+if they are a customer's own (`adopted_keys`).
+
+If no limit is configured, the served key's own limit is reported (`get_effective_budget`), and
+rotator disables no key for it. The keys share a periodic one too (`console_limits`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from datetime import datetime
+from math import fsum
+
+from rotator.core.keys.model import (
+    RESET_LAG,
+    IssuedKey,
+    KeyLimit,
+    get_limit_period_end,
+    get_limit_period_start,
+)
+from rotator.core.ledger.console_limits import (
+    LoweredLimit,
+    find_lowered_limit,
+    get_whole_amount,
+    read_shared_limit,
+    with_whole_amount,
+)
+from rotator.core.ledger.model import (
+    KeyTerms,
+    Ledger,
+    RetiringKey,
+    ServedKey,
+    SpendingReading,
+)
+from rotator.core.model.actions import NeedKeyLookup
+from rotator.core.model.borrowing import may_change_limit
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.spending.adopted_keys import find_counted_exempt_keys
+from rotator.core.spending.budget import (
+    Budget,
+    count_against_limit,
+    resolve_limit,
+)
+from rotator.core.spending.usage import REPORT_DECIMALS, may_have_been_served
+
+
+def _get_uncounted_byok(limit: KeyLimit, spent: SpendingReading) -> float:
+    """Return the BYOK spending in the limit's period, or 0 if the limit counts BYOK."""
+    return 0.0 if limit.include_byok else spent.byok.get_period_amount(limit.reset) or 0.0
+
+
+def build_configured_budget(
+    snapshot: Snapshot,
+    inherit_from: IssuedKey | KeyTerms | None,
+    counted: Collection[str] | None = None,
+) -> Budget | None:
+    """Return a target's budget, or None if its configuration sets no limit.
+
+    The result is also None if the target is no longer configured. Keys without a reading are left
+    out. A reading from before the current period, or from its first `RESET_LAG`, counts as 0.
+
+    Args:
+        inherit_from: the key, or its recorded terms, that supplies the limit's period and BYOK
+            setting if the configuration omits them.
+        counted: the hashes of the exempt keys to include, by default a customer's own.
+    """
+    settings = snapshot.target.key
+    if settings.limit is None or not snapshot.target.is_configured:
+        return None
+    if inherit_from is not None and (served := snapshot.served) is not None:
+        # A key that was stopped at a guardrail's budget has that budget's period only until then.
+        inherit_from = with_whole_amount(snapshot.ledger, served.hash, inherit_from)
+    return _build_budget(snapshot, resolve_limit(settings, inherit_from), counted)
+
+
+def compute_lifetime_spending(snapshot: Snapshot) -> float | None:
+    """Return what a lifetime limit would count as spent, or None if a part of that is unknown."""
+    ledger = snapshot.ledger
+    hashes = {key.hash for key in ledger.list_tracked_keys()}
+    limit = resolve_limit(snapshot.target.key, snapshot.find_served_key())
+    budget = _build_budget(snapshot, replace(limit, reset=None), None)
+    omitted = hashes - budget.spent_by_key.keys()
+    if not budget.is_spending_known() or any(may_have_been_served(ledger, key) for key in omitted):
+        return None
+    return round(budget.total_spent, REPORT_DECIMALS)
+
+
+def _build_budget(snapshot: Snapshot, limit: KeyLimit, counted: Collection[str] | None) -> Budget:
+    ledger = snapshot.ledger
+    now = snapshot.earliest_now
+    if counted is None:
+        counted = find_counted_exempt_keys(snapshot)
+    # A reading from just after a reset may still show the previous period's spending.
+    reliable_from = get_limit_period_start(limit.reset, now) + RESET_LAG
+
+    def since_reset(reading: SpendingReading) -> float | None:
+        return count_against_limit(limit, reading) if reading.seen_at >= reliable_from else 0.0
+
+    keys = (
+        (key, ledger.subtract_recorded_spending(key.hash, get_key_spending(snapshot, key)))
+        for key in ledger.list_tracked_keys()
+        if not key.is_limit_exempt or key.hash in counted
+    )
+    readings = {key.hash: reading for key, reading in keys if reading is not None}
+    spent = {key_hash: since_reset(reading) for key_hash, reading in readings.items()}
+    deleted_spending = ledger.deleted_spending
+    current_readings = (
+        reading
+        for reading in (*readings.values(), deleted_spending)
+        if reading and reading.seen_at >= reliable_from
+    )
+    byok = fsum(_get_uncounted_byok(limit, reading) for reading in current_readings)
+    served = snapshot.find_served_key()
+    is_served_exhausted = served is not None and served.hash in spent and served.is_limit_exhausted
+    recorded = since_reset(deleted_spending) if deleted_spending is not None else 0.0
+    if limit.reset is None and not ledger.has_complete_spending:
+        return Budget(limit, spent, None, byok, is_served_exhausted, recorded or 0.0)
+    return Budget(limit, spent, recorded, byok, is_served_exhausted)
+
+
+def request_budget_lookups(snapshot: Snapshot, old: IssuedKey | None) -> tuple[NeedKeyLookup, ...]:
+    """Return the key lookups that are needed to compute the budget before creating a key.
+
+    Without them, a new key would get the whole limit although the target's keys have spent it
+    together. They are needed only if the old key's limit was lowered, because otherwise the budget
+    was not exhausted when it was last checked. A lifetime limit, or a target without a configured
+    limit, needs none.
+    """
+    budget = build_configured_budget(snapshot, old)
+    if old is None or old.limit is None or budget is None:
+        return ()
+    if budget.limit.reset is None or old.limit >= budget.limit_amount:
+        return ()
+    key_hashes = (key.hash for key in snapshot.ledger.list_tracked_keys())
+    return tuple(
+        NeedKeyLookup(key_hash) for key_hash in key_hashes if snapshot.find_lookup(key_hash) is None
+    )
+
+
+def get_key_spending(snapshot: Snapshot, key: ServedKey | RetiringKey) -> SpendingReading | None:
+    """Return a key's latest known spending while it belonged to the target, or None if unknown."""
+    if isinstance(key, RetiringKey) and key.is_handed_over_to_peers:
+        return key.spending
+    observed = snapshot.find_key(key.hash)
+    if observed is None:
+        return snapshot.last_spending.get(key.hash)
+    listed_at = snapshot.listing.started_at if snapshot.listing is not None else snapshot.now
+    # Express the listing's time in `earliest_now`, the clock that decides when a limit resets.
+    seen_at = snapshot.earliest_now - (snapshot.now - listed_at)
+    return SpendingReading(seen_at, observed.credits, observed.byok)
+
+
+def record_handover_spending(snapshot: Snapshot, before: Ledger, after: Ledger) -> Ledger:
+    """Record the spending of a key that an edit retires while other targets continue to serve it.
+
+    Whatever the key spends later counts for those targets only.
+
+    Args:
+        before: the ledger before the edit.
+        after: the ledger after the edit. It is returned unchanged if no key is handed over.
+    """
+    served = before.served
+    retiring = after.find_retiring_key(served.hash) if served is not None else None
+    if served is None or retiring is None or not snapshot.served_by_peers.get(served.hash):
+        return after
+    return after.with_retiring_key(replace(retiring, spending=get_key_spending(snapshot, served)))
+
+
+def get_enforced_budget(snapshot: Snapshot) -> Budget | None:
+    """Return the configured budget, or None if there is none or the served key is exempt.
+
+    This budget lowers limits and disables keys. It omits all exempt keys. Processes that share a
+    store must agree on that, or each would undo the other's changes.
+    """
+    served = snapshot.ledger.served
+    if served is not None and served.is_limit_exempt:
+        return None
+    return build_configured_budget(snapshot, snapshot.find_served_key(), counted=())
+
+
+def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
+    """Return a budget from the served key's own limit and spending, or None if it has no limit.
+
+    The result is also None if the key or its limit was not observed. A reading from before the
+    current period, or from its first `RESET_LAG`, counts as 0.
+    """
+    key = snapshot.find_served_key()
+    now = snapshot.earliest_now
+    if snapshot.served is None or key is None or key.limit is None or not key.limits_known:
+        return None
+    limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+    reading = get_key_spending(snapshot, snapshot.served)
+    assert reading is not None  # the key was observed
+    if reading.seen_at < get_limit_period_start(limit.reset, now) + RESET_LAG:
+        return Budget(limit, {key.hash: 0.0})  # the figures may be those of the previous period
+    spent = count_against_limit(limit, reading)
+    if key.is_limit_exhausted:
+        spent = max(spent or 0.0, key.limit)
+    return Budget(limit, {key.hash: spent}, uncounted_byok=_get_uncounted_byok(limit, reading))
+
+
+def build_console_budget(snapshot: Snapshot) -> Budget | None:
+    """Return the shared budget, unless it is a guardrail's, which `guardrail_budgets` reports."""
+    budget = build_shared_budget(snapshot)
+    return budget if budget is not None and _find_console_limit(snapshot) is not None else None
+
+
+def build_shared_budget(snapshot: Snapshot) -> Budget | None:
+    """Return a periodic console limit or guardrail's budget that all keys share, or None.
+
+    If the served key was not observed, its recorded terms supply the limit.
+    """
+    ledger = snapshot.observed_ledger.ledger
+    record = read_shared_limit(ledger) if ledger is not None else None
+    if ledger is None or record is None or (served := ledger.served) is None:
+        return None
+    if snapshot.target.key.limit is not None or not snapshot.target.is_configured:
+        return None
+    is_shared = bool(snapshot.served_by_peers.get(served.hash))
+    if served.is_limit_exempt or not may_change_limit(served, has_other_users=is_shared):
+        return None
+    if not served.created_by_rotator and served.created_at > ledger.first_seen:
+        return None  # An operator who creates and pastes a key has chosen what it may spend.
+    limit = _find_shared_limit(snapshot)
+    if limit is None or not limit.amount or limit.reset is None:
+        return None
+    suspended_until = find_sharing_suspension(snapshot) or record.suspended_until
+    if suspended_until is not None and snapshot.earliest_now < suspended_until:
+        return None
+    return _build_budget(snapshot, limit, ())
+
+
+def _find_console_limit(snapshot: Snapshot) -> KeyLimit | None:
+    """Return the served key's whole limit, or None if it has none."""
+    served = snapshot.ledger.served
+    if served is None or (key := snapshot.find_served_key() or served.terms) is None:
+        return None
+    amount = get_whole_amount(snapshot.ledger, served.hash, key)
+    return None if amount is None else KeyLimit(amount, key.limit_reset, key.include_byok_in_limit)
+
+
+def _find_shared_limit(snapshot: Snapshot) -> KeyLimit | None:
+    return _find_console_limit(snapshot) or snapshot.guardrail_budget
+
+
+def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
+    """Return the next reset if a console limit must not be shared until then, or else None.
+
+    That is so after a leak, because a thief may have spent the limit, and after an edit of the
+    served key's lowered limit.
+    """
+    ledger = snapshot.ledger
+    now = snapshot.earliest_now
+    served = ledger.served
+    observed = snapshot.find_served_key()
+    if served is None:
+        return None
+    reset = limit.reset if (limit := _find_shared_limit(snapshot)) is not None else None
+    leaked_until = (
+        *(entry.disabled_at or now for entry in ledger.retiring if entry.compromised),
+        *(entry.disabled_at or entry.since for entry in ledger.deleted if entry.compromised),
+    )
+    period_start = get_limit_period_start(reset, now)
+    has_leaked = served.compromised or any(time >= period_start for time in leaked_until)
+    lowered = find_lowered_limit(ledger, served.hash)
+    is_edited = lowered and observed and now < lowered.until and lowered.is_superseded(observed)
+    if lowered and is_edited and not has_budget_changed(snapshot, lowered):
+        return lowered.until
+    return get_limit_period_end(reset, now) if has_leaked else None
+
+
+def has_budget_changed(snapshot: Snapshot, entry: LoweredLimit) -> bool:
+    """Return whether the guardrail's budget that stopped a key is known to be edited or removed."""
+    budget = snapshot.guardrail_budget if entry.was_unlimited else None
+    return budget is not None and (budget.amount, budget.reset) != (entry.whole, entry.reset)
+
+
+def has_configured_limit(snapshot: Snapshot) -> bool:
+    """Return whether the configuration, rather than the served key itself, decides the limit."""
+    keeps_own_limit = snapshot.served is not None and snapshot.served.is_limit_exempt
+    return snapshot.target.key.limit is not None and not keeps_own_limit
+
+
+def get_effective_budget(snapshot: Snapshot) -> Budget | None:
+    """Return the budget to report: the configured one, or else that of the console limit.
+
+    Returns None if neither has a known limit, if the target has no ledger, or if it is no longer
+    configured.
+    """
+    if not snapshot.target.is_configured or snapshot.observed_ledger.ledger is None:
+        return None
+    if has_configured_limit(snapshot):
+        return build_configured_budget(snapshot, snapshot.find_served_key())
+    own = build_served_key_budget(snapshot)
+    key = snapshot.find_served_key()
+    if own is None or key is None:
+        return None
+    whole = replace(own.limit, amount=get_whole_amount(snapshot.ledger, key.hash, key))
+    return build_console_budget(snapshot) or replace(own, limit=whole)
