@@ -59,13 +59,7 @@ def test_fields_that_no_page_documents_are_detected(tmp_path: Path) -> None:
 def test_every_environment_variable_is_listed() -> None:
     documented = first_column(part("docs/configuration.md", "## Environment variables\n", "\n## "))
     # These modules name the variables of the programs that rotator starts, and not its own.
-    others = {
-        "hooks.py",
-        "scheduler",
-        "command_advice.py",
-        "compose_advice.py",
-        "harmful_deliveries.py",
-    }
+    others = {"hooks.py", "scheduler", "hook_analysis"}
     modules = (path for path in product_files() if not others & {*path.parts})
     reading = [path for path in modules if "environ" in path.read_text(encoding="utf-8")]
     placeholders = {"MANAGEMENT_KEY", "URL"}

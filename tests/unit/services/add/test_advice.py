@@ -6,17 +6,17 @@ import os
 
 import pytest
 
-from rotator.services.add.command_advice import (
+from rotator.services.add.key_files import read_key_files
+from rotator.services.add.model import AddRequest
+from rotator.services.add.plan import suggest_name
+from rotator.services.common import root_files
+from rotator.services.hook_analysis.command_advice import (
     choose_hook_path,
     list_command_warnings,
     list_missing_variables,
     list_restart_warnings,
 )
-from rotator.services.add.key_files import read_key_files
-from rotator.services.add.model import AddRequest
-from rotator.services.add.plan import suggest_name
-from rotator.services.common import root_files
-from rotator.services.common.hook_commands import describe_root_risk, find_missing_program
+from rotator.services.hook_analysis.hook_commands import describe_root_risk, find_missing_program
 
 KEY = "sk-or-v1-" + "ab" * 32
 
@@ -73,6 +73,7 @@ def test_a_line_is_shown_without_any_secret(tmp_path, line, shown):
         ("docker compose -f a.yml restart web", "old environment"),
         ("cd x && /usr/bin/docker-compose restart", "old environment"),
         ("docker restart web", "old environment"),
+        ('ssh web "docker compose restart"', "old environment"),
         ("docker compose up -d", None),
         ("podman compose up -d", "env_file"),
         ("npx pm2 reload app; pm2 save", "--update-env"),
@@ -321,6 +322,7 @@ def test_services_that_compose_would_not_update_get_a_warning(tmp_path, service,
     [
         ("./restart.sh", "restart.sh", True),
         ("true && bash restart.sh", "restart.sh", True),
+        ("case $HOME in /*) true; ./restart.sh;; esac", "restart.sh", True),
         ("./restart.sh", "", True),
         ("docker compose up -d", "compose.yaml", True),
         ("make restart", "Makefile", True),

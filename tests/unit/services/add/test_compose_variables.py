@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.services.add.compose_variables import list_lost_variables, read_compose_files
+from rotator.services.hook_analysis.compose_variables import list_lost_variables, read_compose_files
 
 
 def service(line: str, name: str = "app") -> str:

@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.engine.actions.hooks import run_hook
-from rotator.services.add.harmful_deliveries import require_safe_pushes
-from rotator.services.add.shell_analysis import analyze_shell_command
 from rotator.services.common.errors import ChangeRefusedError
+from rotator.services.hook_analysis.harmful_deliveries import require_safe_pushes
+from rotator.services.hook_analysis.shell_analysis import analyze_shell_command
 
 SET = "gh secret set KEY"
 PUT = "aws secretsmanager put-secret-value --secret-id a --secret-string file:///dev/stdin"

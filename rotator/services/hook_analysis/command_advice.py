@@ -8,14 +8,14 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import Protocol
 
 from rotator.adapters.hooks import INHERITED_ENV_VARS
 from rotator.config.editor import SHELL
 from rotator.core.formatting import format_names
-from rotator.services.add.compose_advice import list_compose_warnings
-from rotator.services.add.compose_variables import read_project_file
-from rotator.services.add.model import AddRequest
-from rotator.services.common.hook_commands import (
+from rotator.services.hook_analysis.compose_advice import list_compose_warnings
+from rotator.services.hook_analysis.compose_variables import read_project_file
+from rotator.services.hook_analysis.hook_commands import (
     SimpleCommand,
     describe_root_risk,
     find_missing_program,
@@ -78,7 +78,20 @@ _VARIABLE_REFERENCE = re.compile(r"(?<!\\)\$\{?([A-Za-z_][A-Za-z0-9_]*)")
 _VARIABLE_ASSIGNMENT = re.compile(r"(?<![\w$-])([A-Za-z_][A-Za-z0-9_]*)=(?![\"']?\$\{?\1\b)")
 
 
-def list_command_warnings(request: AddRequest, environ: Mapping[str, str]) -> Iterator[str]:
+class HookRequest(Protocol):
+    """What `add` was asked to deliver, and where it runs."""
+
+    @property
+    def directory(self) -> Path: ...
+    @property
+    def files(self) -> Sequence[Path]: ...
+    @property
+    def restarts(self) -> Sequence[str]: ...
+    @property
+    def pushes(self) -> Sequence[str]: ...
+
+
+def list_command_warnings(request: HookRequest, environ: Mapping[str, str]) -> Iterator[str]:
     """Yield each reason why one of the request's commands may fail or do harm as a hook."""
     directory = request.files[0].parent if request.files else request.directory
     files = [str(file) for file in request.files]

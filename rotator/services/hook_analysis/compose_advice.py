@@ -8,12 +8,12 @@ from pathlib import Path
 
 from rotator.core.formatting import format_names
 from rotator.env_file import parse_env_file
-from rotator.services.add.compose_variables import (
+from rotator.services.hook_analysis.compose_variables import (
     list_lost_variables,
     read_compose_files,
     read_project_file,
 )
-from rotator.services.common.hook_commands import SimpleCommand, find_compose_files
+from rotator.services.hook_analysis.hook_commands import SimpleCommand, find_compose_files
 
 _MOUNT = re.compile(
     r"""(?m)^(secrets|configs):|\btype: *["']?bind|[-\[,] *["']?[./~$][^\s:]*:["']?/"""

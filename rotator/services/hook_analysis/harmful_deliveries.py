@@ -11,8 +11,12 @@ from shutil import which
 
 from rotator.adapters.hooks import INHERITED_ENV_VARS
 from rotator.core.formatting import format_names
-from rotator.services.add.shell_analysis import InputUse, ShellAnalysis, analyze_shell_command
 from rotator.services.common.errors import ChangeRefusedError
+from rotator.services.hook_analysis.shell_analysis import (
+    InputUse,
+    ShellAnalysis,
+    analyze_shell_command,
+)
 
 _HOOK_FACTS = ("EVENT", "TARGET", "SECRET", "FIELD", "KEY", "VERSION")
 _SET_BY_SHELL = ("PWD", "OLDPWD", "IFS", "PPID", "OPTARG", "RANDOM", "UID", "HOSTNAME", "_")

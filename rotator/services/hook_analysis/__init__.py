@@ -1,0 +1,5 @@
+"""Reads the commands of hooks without running them, to warn about those that would fail or do harm.
+
+The three readers differ on purpose. `command_advice` also looks inside quotes, as in ``ssh web "docker compose restart"``.
+`hook_commands` finds the scripts in a ``case``, which `shell_analysis` does not parse.
+"""
