@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-full, test-fault-pairs, simulate SEEDS=20000, chaos MINUTES=30]
+        target: [test-full, test-fault-pairs, simulate SEEDS=20000, chaos MINUTES=30, test-operator-workload MINUTES=60, bench]
     steps:
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
         with:
