@@ -415,7 +415,7 @@ def _parse_duration(text: str) -> timedelta:
     return timedelta(seconds=-seconds if text.startswith("-") else seconds)
 
 
-def _handle_request(  # noqa: C901
+def _handle_request(
     vault: SimulatedVault, request: Request, path: str, body: Any
 ) -> Response | None:
     """Authorize and execute one API request. Return None for a success without a body."""
@@ -424,15 +424,7 @@ def _handle_request(  # noqa: C901
         method = "LIST"
     token = request.headers.get("x-vault-token")
     if path in {"sys/health", "sys/seal-status"}:
-        health = {"initialized": True, "sealed": vault.sealed, "version": VERSION}
-        if path == "sys/health":
-            health["standby"] = vault.sealed or vault.node_fault is not None
-            if vault.node_fault is not None:
-                return JSONResponse(health, vault.node_fault)
-        sealed_status = request.query_params.get("sealedcode", "503")
-        return JSONResponse(
-            health, int(sealed_status) if vault.sealed and path == "sys/health" else 200
-        )
+        return _report_health(vault, request, path)
     if vault.sealed:
         raise VaultError(503, "Vault is sealed")
     match method, path.split("/", 2):
@@ -464,53 +456,65 @@ def _handle_request(  # noqa: C901
         case "GET", ["sys", "internal", subpath] if subpath.startswith("ui/mounts/secret/"):
             vault.check(token, "auth/token/lookup-self", "read")
             return _success_response(_MOUNT)
-        case "GET", ["secret", "data", name]:
-            vault.check(token, path, "read")
-            return _success_response(vault.read(name, int(request.query_params.get("version", 0))))
-        case "POST", ["secret", "data", name]:
-            vault.check(token, path, "update" if name in vault.secrets else "create")
-            cas = body.get("options", {}).get("cas")
-            return _success_response(vault.write(name, body["data"], cas))
-        case "PATCH", ["secret", "data", name]:
-            vault.check(token, path, "patch")
-            cas = body.get("options", {}).get("cas")
-            return _success_response(
-                vault.write(name, _apply_merge_patch(vault.read(name)["data"], body["data"]), cas)
-            )
-        case "DELETE", ["secret", "data", name]:
-            vault.check(token, path, "delete")
-            vault.delete(name)
-            return None
-        case "POST", ["secret", "config"]:
-            vault.check(token, path, "update")
-            vault.delete_version_after[""] = _parse_duration(body["delete_version_after"])
-            return None
-        case "POST", ["secret", "metadata", name]:
-            vault.check(token, path, "update" if name in vault.secrets else "create")
-            vault.delete_version_after[name] = _parse_duration(body["delete_version_after"])
-            return None
         case "LIST", ["secret", "metadata", *folder]:
-            name = folder[0].strip("/") if folder else ""
+            name = "".join(folder).strip("/")
             folder_path = f"secret/metadata/{name}".rstrip("/")
-            with_slash = vault.may(
-                token, f"{folder_path}/", "list"
-            )  # Vault accepts either spelling.
+            # Vault accepts either spelling.
+            with_slash = vault.may(token, f"{folder_path}/", "list")
             vault.check(token, f"{folder_path}/" if with_slash else folder_path, "list")
             return _success_response({"keys": vault.names(name)})
-        case "GET", ["secret", "metadata", name]:
-            vault.check(token, path, "read")
-            return _success_response(vault.metadata(name))
-        case "DELETE", ["secret", "metadata", name]:
-            vault.check(token, path, "delete")
-            vault.secrets.pop(name, None)
-            vault.delete_version_after.pop(name, None)
-            return None
-        case "POST", ["secret", "destroy", name]:
-            vault.check(token, path, "update")
-            vault.destroy(name, body["versions"])
-            return None
-    vault.check(token, path, "read")
-    raise VaultError(404, f'no handler for route "{path}". route entry not found.')
+    return _handle_kv_request(vault, request, method, path, body)
+
+
+def _report_health(vault: SimulatedVault, request: Request, path: str) -> Response:
+    health = {"initialized": True, "sealed": vault.sealed, "version": VERSION}
+    if path == "sys/seal-status":
+        return JSONResponse(health)
+    health["standby"] = vault.sealed or vault.node_fault is not None
+    if vault.node_fault is not None:
+        return JSONResponse(health, vault.node_fault)
+    sealed_status = request.query_params.get("sealedcode", "503")
+    return JSONResponse(health, int(sealed_status) if vault.sealed else 200)
+
+
+def _handle_kv_request(
+    vault: SimulatedVault, request: Request, method: str, path: str, body: Any
+) -> Response | None:
+    """Authorize and execute a request to the KV engine, or reject an unknown route."""
+    name = "".join(path.split("/", 2)[2:])
+    version = request.query_params.get("version", 0)
+    write_capability = "update" if name in vault.secrets else "create"
+
+    def write() -> dict[str, Any]:
+        cas = body.get("options", {}).get("cas")
+        if method == "POST":
+            return vault.write(name, body["data"], cas)
+        return vault.write(name, _apply_merge_patch(vault.read(name)["data"], body["data"]), cas)
+
+    def configure() -> None:
+        vault.delete_version_after[name] = _parse_duration(body["delete_version_after"])
+
+    def delete_metadata() -> None:
+        vault.secrets.pop(name, None)
+        vault.delete_version_after.pop(name, None)
+
+    routes: dict[str, tuple[str, Callable[[], dict[str, Any] | None]]] = {
+        "GET secret/data/": ("read", lambda: vault.read(name, int(version))),
+        "POST secret/data/": (write_capability, write),
+        "PATCH secret/data/": ("patch", write),
+        "DELETE secret/data/": ("delete", lambda: vault.delete(name)),
+        "GET secret/metadata/": ("read", lambda: vault.metadata(name)),
+        "POST secret/metadata/": (write_capability, configure),
+        "DELETE secret/metadata/": ("delete", delete_metadata),
+        "POST secret/destroy/": ("update", lambda: vault.destroy(name, body["versions"])),
+        "POST secret/config": ("update", configure),
+    }
+    capability, execute = routes.get(f"{method} {path.removesuffix(name)}", ("read", None))
+    vault.check(request.headers.get("x-vault-token"), path, capability)
+    if execute is None:
+        raise VaultError(404, f'no handler for route "{path}". route entry not found.')
+    data = execute()
+    return None if data is None else _success_response(data)
 
 
 def _apply_merge_patch(old: Any, patch: Any) -> Any:
