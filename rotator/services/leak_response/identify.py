@@ -15,7 +15,13 @@ from rotator.core.keys.model import (
     KeySelfInfo,
     diagnose_key,
 )
-from rotator.core.keys.owner import UNKNOWN_OWNER, KeyOwner, KeyRole, infer_owners_from_marker
+from rotator.core.keys.owner import (
+    UNKNOWN_OWNER,
+    KeyOwner,
+    KeyOwners,
+    KeyRole,
+    infer_owners_from_marker,
+)
 from rotator.core.ledger.history import HistoryEntryKind
 from rotator.core.model.application_files import ObservedFile
 from rotator.core.reasons import Reason
@@ -121,14 +127,13 @@ class KeyIdentifier:
         """
         scope, context = self._scope, self._scope.context
         placeholder = IssuedKey(candidate.hash, "", disabled=True)
-        key_info = (
-            authenticate(context.issuer, candidate.secret) if candidate.secret is not None else None
-        )
+        secret = candidate.secret
+        key_info = authenticate(context.issuer, secret) if secret is not None else None
         is_own_management_key = candidate.hash == scope.management_key_hash
         if is_own_management_key or (key_info is not None and key_info.is_management_key):
             source = str(scope.management_key_source) if is_own_management_key else None
             # A hash cannot be tested, so it is no evidence that the key is rejected.
-            works = key_info is not None or candidate.secret is None
+            works = key_info is not None or secret is None
             leak = LeakAssessment(
                 works, False, UNKNOWN_OWNER, is_management_key=True, management_key_source=source
             )
@@ -141,21 +146,10 @@ class KeyIdentifier:
         else:
             owners = infer_owners_from_marker(issued, scope.instance, scope.unreadable_targets)
         owner = owners.find_owner(issued)
-        if key_info is None and listed is None and owner == UNKNOWN_OWNER:
-            owner = owners.deleted.get(candidate.hash) or self._former_owners.get(
-                candidate.hash, UNKNOWN_OWNER
-            )
-            if owner == UNKNOWN_OWNER and candidate.error_if_unknown:
-                raise UnidentifiedKeyError(candidate.error_if_unknown)
-
-        is_accepted = key_info is not None
-        if candidate.secret is None and listed is None and owner.role is KeyRole.SERVED:
-            is_accepted = bool(is_served_and_accepted(context, owner.target or "", candidate.hash))
-        problem = diagnose_key(listed, context.clock.now(), is_accepted=is_accepted)
-        # Either sign that the key works is enough, because a 401 can also be an outage.
-        works = is_accepted or problem is None
-        if candidate.secret is None and listed is not None:
-            works |= _record_recent_disable(context, listed)
+        is_gone = key_info is None and listed is None
+        if is_gone and owner == UNKNOWN_OWNER:
+            owner = self._find_former_owner(candidate, owners)
+        works, problem = _diagnose(context, candidate, listed, owner, key_info)
         leak = LeakAssessment(
             works,
             listed is not None,
@@ -170,14 +164,17 @@ class KeyIdentifier:
         )
         if scope.targets and leak.is_listed and candidate.hash not in owners.known:
             leak = _with_unconfigured_target(context, leak, candidate.hash)
-        is_unmanaged = (
-            leak.has_configuration and owner == UNKNOWN_OWNER and not leak.targets_at_risk
-        )
-        if is_unmanaged and may_be_enabled_elsewhere(context, issued):
+        if _is_unmanaged(leak) and may_be_enabled_elsewhere(context, issued):
             if not may_have_stopped_at_limit(issued):
                 return IdentifiedKey(candidate, issued, leak, DISABLED_ONLY_WARNING)
             leak = replace(leak, may_be_enabled_elsewhere=True)
         return IdentifiedKey(candidate, issued, leak)
+
+    def _find_former_owner(self, key: KeyCandidate, owners: KeyOwners) -> KeyOwner:
+        owner = owners.deleted.get(key.hash) or self._former_owners.get(key.hash, UNKNOWN_OWNER)
+        if owner == UNKNOWN_OWNER and key.error_if_unknown:
+            raise UnidentifiedKeyError(key.error_if_unknown)
+        return owner
 
     @cached_property
     def _files(self) -> tuple[ObservedFile, ...]:
@@ -213,6 +210,28 @@ def _require_single_match(keys: Sequence[IssuedKey], subject: str) -> KeyCandida
     raise UnidentifiedKeyError(
         f"{len(keys)} keys match this {subject}. Run `rotator leaked` again, and give it {choices}"
     )
+
+
+def _diagnose(
+    context: Context,
+    candidate: KeyCandidate,
+    listed: IssuedKey | None,
+    owner: KeyOwner,
+    key_info: KeySelfInfo | None,
+) -> tuple[bool, Reason | None]:
+    """Return whether a key works, and its problem according to `diagnose_key`."""
+    is_hash_only = candidate.secret is None
+    is_accepted = key_info is not None
+    if is_hash_only and listed is None and owner.role is KeyRole.SERVED:
+        is_accepted = bool(is_served_and_accepted(context, owner.target or "", candidate.hash))
+    problem = diagnose_key(listed, context.clock.now(), is_accepted=is_accepted)
+    may_still_work = is_hash_only and listed is not None and _record_recent_disable(context, listed)
+    # Any sign that the key works is enough, because a 401 can also be an outage.
+    return is_accepted or problem is None or may_still_work, problem
+
+
+def _is_unmanaged(leak: LeakAssessment) -> bool:
+    return leak.has_configuration and leak.owner == UNKNOWN_OWNER and not leak.targets_at_risk
 
 
 def _record_recent_disable(context: Context, key: IssuedKey) -> bool:
