@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from rotator.core.model.actions import Plan
+from rotator.core.model.actions import Finding, Plan
 from rotator.core.planner.drift import MISSING_KEY_ADVICE
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState
@@ -33,7 +33,6 @@ def find_key_problem(
             that is unknown.
     """
     name = status.target.name
-    ledger = status.ledger
     served = status.served
     status_hint = f"`rotator status {name}` shows details"
     has_next_step = plan.action is not None or plan.needs
@@ -44,12 +43,10 @@ def find_key_problem(
             finding for finding in status.findings if finding.state is TargetState.REFUSED
         )
         hint = "`rotator run --once` fixes it now" if has_next_step else rejection.detail
-        cause = rejection.reason.meaning if rejection in plan.findings else status.consumer_impact
-        put_back = ledger.put_back if ledger is not None else None
-        if put_back is not None and put_back.hash == rejection.key:
-            cause += f" It is an old key that was written back into {status.target.secret}."
-        return KeyProblem(f"{name}: {cause}", hint or status_hint)
-    foreign = ledger.foreign if ledger is not None else None
+        return KeyProblem(
+            f"{name}: {_explain_rejection(status, plan, rejection)}", hint or status_hint
+        )
+    foreign = status.ledger.foreign if status.ledger is not None else None
     if foreign is not None and foreign.manages:
         detail = (
             f"the value of {name} is a management key: anyone who can read it can delete all keys"
@@ -58,12 +55,10 @@ def find_key_problem(
     if status.state is TargetState.UNREADABLE and has_working_key is False:
         detail = f"{name}: its key does not work, and rotator cannot read the target's ledger"
         return KeyProblem(detail, status_hint)
-    is_empty = ledger is not None and served is None and not has_working_key
-    if is_empty and foreign is None and status.target.access is AccessState.ACTIVE:
+    if _lacks_key(status) and not has_working_key:
         hint = "`rotator run --once` creates a key" if has_next_step else status_hint
         return KeyProblem(f"{name}: its field is empty, so applications get no key", hint)
-    is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in status.findings)
-    if served is not None and (is_leaked or served.compromised) and not status.rejections:
+    if _serves_working_leaked_key(status):
         detail = f"{name}: its served key is compromised, and is not replaced yet"
         hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` revokes it even without a replacement"
         return KeyProblem(detail, hint, is_failure=False)
@@ -71,3 +66,24 @@ def find_key_problem(
         detail = f"{name}: its key expires on {expires_at:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
         return KeyProblem(detail, "`rotator run --once` replaces it now", is_failure=False)
     return None
+
+
+def _explain_rejection(status: TargetStatus, plan: Plan, rejection: Finding) -> str:
+    """Return why OpenRouter rejects the key that a target's applications get."""
+    cause = rejection.reason.meaning if rejection in plan.findings else status.consumer_impact
+    put_back = status.ledger.put_back if status.ledger is not None else None
+    if put_back is not None and put_back.hash == rejection.key:
+        cause += f" It is an old key that was written back into {status.target.secret}."
+    return cause
+
+
+def _lacks_key(status: TargetStatus) -> bool:
+    """Return whether an active target's ledger has neither a served key nor a foreign value."""
+    is_empty = status.ledger is not None and status.served is None and status.ledger.foreign is None
+    return is_empty and status.target.access is AccessState.ACTIVE
+
+
+def _serves_working_leaked_key(status: TargetStatus) -> bool:
+    is_put_back = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in status.findings)
+    is_leaked = status.served is not None and (is_put_back or status.served.compromised)
+    return is_leaked and not status.rejections
