@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from rotator.core.formatting import capitalize_first, format_names, short_hash
 from rotator.core.ledger.model import RetiringKey
 from rotator.core.model.actions import Finding
@@ -17,8 +19,19 @@ from rotator.core.rules.old_keys import (
     get_retirement_policy,
 )
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
+from rotator.core.rules.spending_readings import (
+    get_idle_duration_after_late_use,
+    get_spending_unchanged_time,
+    is_spending_late,
+)
+from rotator.core.rules.switching.evidence import is_awaiting_switch
 from rotator.core.rules.switching.findings import OLD_KEY_RUNBOOK, advise_restart
-from rotator.core.rules.switching.proof_wait import awaits_own_proof, list_awaited_peers
+from rotator.core.rules.switching.proof_wait import (
+    awaits_own_proof,
+    is_awaiting_proof,
+    list_awaited_peers,
+)
+from rotator.core.scheduling.durations import format_duration
 
 
 def check_retiring_key(
@@ -71,6 +84,13 @@ def _advise_on_blocked_key(snapshot: Snapshot, entry: RetiringKey) -> str:
         return f"{last_use}. {cause}" if last_use else cause
     if is_only_awaiting_proof(snapshot, entry):
         return f"{last_use or 'It is idle'}. {_advise_on_idle_application(snapshot, entry)} Then run {retire}."
+    if idle_since := _find_unproven_idle_start(snapshot, entry):
+        wait = format_duration(get_idle_duration_after_late_use(get_retirement_policy(snapshot)))
+        return (
+            f"It was last used on {idle_since:%Y-%m-%d at %H:%M} UTC, but rotator read its spending "
+            f"only later. To prove the key unused, that spending must stay unchanged for {wait}. "
+            f"If no application needs the key, run {retire} to disable it now."
+        )
     action = advise_restart(snapshot)
     outlook = f"waits until only the new key is spending. See {OLD_KEY_RUNBOOK}"
     if snapshot.target.is_customer:
@@ -82,6 +102,24 @@ def _advise_on_blocked_key(snapshot: Snapshot, entry: RetiringKey) -> str:
     step = f"{last_use}: {action}" if last_use else capitalize_first(action)
     condition = "you do not recognize that use" if last_use else "no application needs the key"
     return f"{step}. If {condition}, disable the key with {retire}. Otherwise, rotator {outlook}."
+
+
+def _find_unproven_idle_start(snapshot: Snapshot, entry: RetiringKey) -> datetime | None:
+    """Return a long idle key's last use if only a second reading is missing, as after downtime."""
+    policy = get_retirement_policy(snapshot)
+    key = snapshot.find_key(entry.hash)
+    entry = apply_observed_reading(snapshot, entry)
+    used_at = entry.last_used_at
+    # A use that only the spending has proved is a lower bound, so the key may still be busy.
+    if key is None or used_at is None or used_at != key.last_used_at:
+        return None
+    if is_awaiting_switch(snapshot, entry, policy) or is_awaiting_proof(snapshot, entry):
+        return None  # The application may only be idle, and still have the key.
+    wait = get_idle_duration_after_late_use(policy)
+    read_at = get_spending_unchanged_time(entry)
+    if read_at is None or snapshot.earliest_now >= read_at + wait:
+        return None
+    return used_at if is_spending_late(entry, policy) and read_at - used_at >= wait else None
 
 
 def _advise_on_idle_application(snapshot: Snapshot, entry: RetiringKey) -> str:
