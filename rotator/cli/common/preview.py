@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import click
 
@@ -32,10 +32,11 @@ def describe_key(key: IssuedKey) -> str:
     return f"{name}, {limit}" if key.limits_known else name
 
 
-def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
-    """Print numbered steps, each with its text to copy, if it has any."""
+def print_manual_steps(steps: Sequence[tuple[str, str]]) -> None:
+    """Print the steps, each with its text to copy, if it has any. Several steps are numbered."""
     for number, (instruction, text) in enumerate(steps, 1):
-        echo(f"{number}. {instruction}", indent=3)
+        label = f"{number}. " if len(steps) > 1 else ""
+        echo(f"{label}{instruction}", indent=len(label))
         echo()
         if text:
             for line in text.split("\n"):

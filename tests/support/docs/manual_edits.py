@@ -5,12 +5,13 @@ import tomllib
 
 from rotator.config import toml_edit
 
-STEP = re.compile(r"(?m)^\d+\. (.*)\n\n((?:   .*\n)*)")
+STEP = re.compile(r"(?m)^(?:\d+\. |(?<=of the configuration:\n\n))(.*)\n\n((?:   .*\n)*)")
+"""A numbered step, or the only step, which has no number."""
 TABLE = re.compile(r'the table \[+([\w.-]+)\]+(?: with name = "([^"]+)"| number (\d+),)?', re.ASCII)
 
 
 def apply_printed_edit(text, output):
-    """Return a configuration's text after the numbered steps in a command's output."""
+    """Return a configuration's text after the steps in a command's output."""
     steps = STEP.findall(output)
     assert steps, f"there is no edit in:\n{output}"
     for instruction, lines in steps:

@@ -166,7 +166,7 @@ def test_the_reason_appears_in_the_history_with_control_characters_escaped(stand
     assert stand.call(*words).exit_code == 0
     for command in (["history", "customers/acme"], ["status", "customers/beta"]):
         shown = stand.call(*command).stdout
-        assert "changed its settings: state=suspended (has not paid\\x1b[2J)" in shown
+        assert "saved its settings: state=suspended (has not paid\\x1b[2J)" in shown
     refused = stand.call("customer", "resume", "acme", "--why", "sk-or-v1-" + "0" * 64)
     assert refused.exit_code == 2
     assert "seems to contain a secret" in refused.output

@@ -308,3 +308,13 @@ def test_importing_an_export_keeps_pending_stops_and_scheduled_credit(stand: Sta
     assert "importing them would change these customers: a, c0, c1 and 3 more" in saved.stderr
     stand.call("customer", "import", save(stand, saved.stdout))
     assert stand.sandbox.vault.read("customers")["data"] == before
+
+
+def test_the_history_does_not_call_an_unchanged_customer_changed(stand: Stand) -> None:
+    patch(stand, acme={})
+    assert stand.call("run", "--once").exit_code == 0
+    imported = stand.call("customer", "import", save(stand, "member,state\nacme,active\n"))
+    assert "0 changed, 1 unchanged" in imported.stdout
+    history = " ".join(stand.call("history", "customers/acme").stdout.split())
+    assert "changed" not in history
+    assert "saved its settings: state=active" in history

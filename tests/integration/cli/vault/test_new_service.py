@@ -117,6 +117,13 @@ def test_below_a_prefix_one_command_gives_a_new_service_a_working_key(company, s
     assert company.read_key("apps/shop") != key
 
 
+def test_remove_asks_for_no_policy_line_that_a_prefix_covers(company, stand):
+    company.grant(company.print_policy("--prefix", f"{company.folder}/apps"))
+    output = " ".join(run(stand, "remove", "billing", "--revoke", "--yes").split())
+    assert "Unless a `--prefix` covers the target, keep the following lines" in output
+    assert "until its old and revoked keys are deleted" in output
+
+
 def test_beside_a_daemon_one_command_adds_a_service_and_one_decommissions_it(
     company, stand, monkeypatch
 ):
