@@ -117,6 +117,21 @@ def test_below_a_prefix_one_command_gives_a_new_service_a_working_key(company, s
     assert company.read_key("apps/shop") != key
 
 
+@pytest.mark.parametrize(
+    "page",
+    ["security", "install-systemd", "install-container", "install-kubernetes", "changes"],
+)
+def test_no_guide_drops_a_prefix_from_the_policy(company, stand, monkeypatch, page):
+    prefixes = (f"--prefix={company.folder}/{folder}" for folder in ("apps", "jobs"))
+    company.grant(company.print_policy(*prefixes))
+    text = (ROOT / f"docs/{page}.md").read_text()
+    commands = re.search(r'(?ms)^name=.*?vault policy write "\$name" -$', text)[0]
+    company.open_admin_shell().run_block(re.sub(r" --config \S+", "", commands))
+    add_shop(company, monkeypatch)
+    run(stand, "add", f"{company.folder}/jobs/report", "--create", "--yes")
+    assert company.works(company.read_key("jobs/report"))
+
+
 def test_remove_asks_for_no_policy_line_that_a_prefix_covers(company, stand):
     company.grant(company.print_policy("--prefix", f"{company.folder}/apps"))
     output = " ".join(run(stand, "remove", "billing", "--revoke", "--yes").split())
