@@ -35,9 +35,7 @@ def split_commands(script: str) -> list[list[str]]:
 def test_the_readme_shows_the_commands_of_the_quickstart() -> None:
     install, add, selftest, schedule, _ = blocks("quickstart.md")
     assert blocks("../README.md", "On one machine") == [add + selftest + schedule]
-    assert split_commands(blocks("../README.md")[0]) == split_commands(
-        f"{install}make demo\nmake test"
-    )
+    assert split_commands(blocks("../README.md")[0]) == split_commands(f"{install}make demo")
 
 
 def test_the_daemon_rotates_a_key_in_vault_and_writes_the_event_that_is_shown(
