@@ -74,7 +74,7 @@ def test_the_alert_rules_and_the_dashboard_are_generated(stand: Stand) -> None:
 
 
 def test_the_documented_limit_reaches_the_key(embedded: EmbeddedStand) -> None:
-    (target,) = samples("toml", "spending")
+    target, *_ = samples("toml", "spending")
     embedded.write([], more=target)
     run(embedded, "rotator run --once")
     (key,) = embedded.issued().values()

@@ -153,7 +153,7 @@ def test_the_application_guide_keeps_the_other_fields_of_an_aws_secret(reader):
 @pytest.mark.slow
 def test_the_page_of_changes_changes_moves_renames_and_removes_an_application(reader):
     (add,) = blocks("applications.md", "Add another application")
-    change, remove_limit, restart, move, remove, _ = blocks("changes.md")
+    change, remove_limit, restart, move, remove, *_ = blocks("changes.md")
     config = reader.home / ".config/rotator/config.toml"
     reader.paste(add.splitlines(keepends=True)[0] + change)
     (shop,) = load(config).targets
