@@ -221,8 +221,9 @@ def test_a_replacement_that_proceeds_without_guardrails_warns_only_of_a_missing_
         Fault(kind=FaultKind.ERROR, path="*/guardrails*", status=status, count=None)
     )
     assert ("may not read guardrails" in output(stand, *command)) is (status == 403)
-    output(stand, "run", "--once")
-    assert receiver.messages == []
+    # The new key may lack a guardrail that rotator could not see.
+    assert stand.call("run", "--once").exit_code == (3 if status == 403 else 0)
+    assert bool(receiver.messages) is (status == 403)
     assert ("may not read guardrails" in output(stand, *command)) is (status == 403)
 
 
