@@ -7,9 +7,9 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.daemon.timed_daemon import TimedDaemon
+from tests.support.html_page import Page
 from tests.support.scenarios.customers import GROUP
 from tests.support.scenarios.existing_keys import hash_of, make_key
-from tests.unit.web.html import Page
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
 
