@@ -63,15 +63,33 @@ def test_the_checklist_leaves_the_member_no_working_key_and_fails_no_request(sta
     "command",
     [
         ("keys", "--creator"),
-        *(
-            ("rotate", "billing", flag, "--drop-creator")
-            for flag in ("--yes", "--dry-run", "--compromised")
-        ),
+        ("rotate", "billing", "--drop-creator"),
+        ("rotate", "billing", "--compromised", "--dry-run", "--drop-creator"),
     ],
 )
 def test_a_mistyped_id_is_refused(stand, keys, command):
     assert "no key has that creator" in run(stand, *command, "user_2abd", code=2)
     assert len(stand.issued()) == 2
+
+
+@pytest.mark.parametrize("creator", [LEAVER, "user_2abd"])
+def test_a_mistyped_id_is_reported_after_a_revocation(stand, keys, creator):
+    output = run(stand, "rotate", "billing", "--compromised", "--drop-creator", creator)
+    assert record_of(stand, keys["billing"])["disabled"]
+    assert ("no key has that creator" in output) == (creator != LEAVER)
+
+
+@pytest.mark.parametrize(
+    ("flag", "status"), [("--yes", 400), ("--compromised", 400), ("--compromised", 500)]
+)
+def test_a_failed_listing_calls_no_id_mistyped(stand, keys, flag, status):
+    path = "*/v1/keys" if status == 400 else "*/v1/workspaces"
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, method="GET", path=path, status=status, count=None)
+    )
+    output = run(stand, "rotate", "billing", flag, "--drop-creator", LEAVER)
+    assert "no key has that creator" not in output
+    assert record_of(stand, stand.value("billing"))["creator_user_id"] is None
 
 
 @pytest.mark.parametrize("has_listing", [True, False])
