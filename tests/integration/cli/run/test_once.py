@@ -11,6 +11,8 @@ import pytest
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.terminal import on_a_terminal
 from tests.support.clock import shift_system_clock
+from tests.support.scenarios.customers import GROUP
+from tests.support.scenarios.existing_keys import hash_of, import_rows, make_key
 from tests.support.stand import DUE, QUICK, Stand, eventually
 
 
@@ -237,6 +239,16 @@ def test_a_run_suggests_no_rotation_if_none_waits_for_the_backoff(stand):
     output = stand.call("run", "--once").stdout
     assert "does not retry a failed command" in output
     assert "rotator rotate" not in output
+
+
+def test_the_replacement_of_a_customer_s_deleted_key_is_called_retried(stand):
+    stand.write([], more=GROUP)
+    key = make_key(stand, 1, limit=20)
+    import_rows(stand, f"acme,{key},,active,")
+    stand.sandbox.account.set_deleted(hash_of(key))
+    stand.sandbox.account.read_only = True
+    stand.call("run", "--once")
+    assert "Next retry" in " ".join(stand.call("status", "customers/acme").stdout.split())
 
 
 def test_a_run_suggests_no_retry_that_a_hold_prevents(stand, monkeypatch):
