@@ -126,7 +126,11 @@ def test_no_guide_drops_a_prefix_from_the_policy(company, stand, monkeypatch, pa
     company.grant(company.print_policy(*prefixes))
     text = (ROOT / f"docs/{page}.md").read_text()
     commands = re.search(r'(?ms)^name=.*?vault policy write "\$name" -$', text)[0]
-    company.open_admin_shell().run_block(re.sub(r" --config \S+", "", commands))
+    shell = company.open_admin_shell()
+    shell.run_block(re.sub(r" --config \S+", "", commands))
+    shell.run_block(
+        'test -z "$(vault policy read "$(rotator vault-policy --name)" | grep ^path | sort | uniq -d)"'
+    )
     add_shop(company, monkeypatch)
     run(stand, "add", f"{company.folder}/jobs/report", "--create", "--yes")
     assert company.works(company.read_key("jobs/report"))
