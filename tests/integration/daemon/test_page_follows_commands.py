@@ -59,6 +59,20 @@ def test_a_retry_that_will_happen_is_announced(stand, daemon, cause):
     assert "Next retry" in Page(daemon.read_page()).one("article").text
 
 
+def test_a_successful_delivery_ends_the_warning_within_a_poll(stand, daemon):
+    broken = stand.folder / "broken"
+    stand.write(more=f'[[hook]]\non = "published"\ncall = ["test", "!", "-e", "{broken}"]\n')
+    daemon.restart()
+    broken.touch()
+    stand.call("rotate", "billing-api", "--compromised")
+    daemon.wait(600)
+    assert Page(daemon.read_page()).one("h1").text == "Outage: billing-api"
+    broken.unlink()
+    assert stand.call("deliver", "billing-api").exit_code == 0
+    daemon.wait(65)
+    assert not Page(daemon.read_page()).all("article")
+
+
 def test_a_leaked_key_that_cannot_be_disabled_is_called_leaked(stand, daemon):
     daemon.restart()
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", status=403, count=None))
