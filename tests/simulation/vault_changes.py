@@ -183,7 +183,9 @@ class VaultChanges:
         elif change == "deliver_again" or after.get("failure"):
             self._hook_runs.pop(name, None)
         served_before, served = before.get("served"), after.get("served")
-        if change == "release" or (change == "moved" and not served):
+        # A removal includes a release, unless it keeps the hold.
+        is_released = change == "release" or (change == "remove_target" and not after["hold"])
+        if is_released or (change == "moved" and not served):
             self._last_put_backs.pop(name, None)
         elif change == "moved" and served["due_from"] != served_before["due_from"]:
             raise BrokenInvariantError(f"the move of {name} has restarted its schedule")
