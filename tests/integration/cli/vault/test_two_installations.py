@@ -29,7 +29,7 @@ def give_own_login(shell: GuideShell) -> None:
     file = shell.folder / "config.toml"
     auth = auth.replace("/etc/rotator", str(shell.folder))
     file.write_text(re.sub(r"(?m)^auth = .*\n", auth, file.read_text()))
-    shell.run_block("\n".join(recipe.splitlines()[:2]))
+    shell.run_block(recipe.partition("\nvault auth list")[0])
 
 
 @pytest.mark.slow
