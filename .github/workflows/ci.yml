@@ -17,13 +17,13 @@ jobs:
       contents: read
     # The tests of systemd, containers and Kubernetes need root on Debian, and namespaces of their own.
     container:
-      image: docker.io/library/debian:12
+      image: docker.io/library/python:3.15-slim-bookworm
       options: --privileged
     steps:
       - name: Tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends ca-certificates curl git jq make procps python3-venv
+          apt-get install --yes --no-install-recommends ca-certificates curl git jq make procps
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
         with:
           fetch-depth: 0 # tests run the programs of earlier releases
@@ -50,7 +50,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.15"]
     steps:
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
         with:

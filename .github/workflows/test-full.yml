@@ -24,6 +24,9 @@ jobs:
         with:
           fetch-depth: 0 # tests run the programs of earlier releases
           persist-credentials: false
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
+        with:
+          python-version-file: .python-version
       - run: xargs make <<< "$TARGET"
         env:
           TARGET: ${{ matrix.target }}

@@ -25,6 +25,9 @@ jobs:
         with:
           fetch-depth: 0 # tests run the programs of earlier releases
           persist-credentials: false
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
+        with:
+          python-version-file: .python-version
       - run: make "$TARGET"
         env:
           TARGET: ${{ matrix.target }}
@@ -46,13 +49,13 @@ jobs:
       contents: read
     # The tests of systemd, containers and Kubernetes need root on Debian, and namespaces of their own.
     container:
-      image: docker.io/library/debian:12
+      image: docker.io/library/python:3.15-slim-bookworm
       options: --privileged
     steps:
       - name: Tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends ca-certificates curl git jq make procps python3-venv
+          apt-get install --yes --no-install-recommends ca-certificates curl git jq make procps
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
         with:
           fetch-depth: 0 # tests run the programs of earlier releases

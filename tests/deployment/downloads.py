@@ -6,10 +6,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
 import hashlib
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -19,7 +21,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.support.paths import ROOT
-from tests.support.programs import ProgramMissingError, cache_directory
+from tests.support.programs import ProgramMissingError, cache_directory, install_from_conda_forge
 
 NODE_PACKAGES = (
     "catatonit",
@@ -38,7 +40,10 @@ _DOCKERFILE = (ROOT / "deploy/Dockerfile").read_text(encoding="utf-8")
 ((BASE_IMAGE, _PYTHON_VERSION, _SUITE),) = re.findall(
     r"(?m)^ARG BASE=(\S+:(3\.\d+)\.\d+-slim-([a-z]+))$", _DOCKERFILE
 )
-_BASE_PACKAGES = "python3,python3-venv,python3-pip,ca-certificates,passwd"
+PYTHON_PREFIX = "/opt/python"
+"""Where containers have the image's version of Python, because Debian's is too old."""
+
+_BASE_PACKAGES = "ca-certificates,passwd"
 _LOCKS = (ROOT / "requirements/build.txt", ROOT / "requirements/run.txt")
 
 
@@ -104,13 +109,25 @@ def _unpack_node_packages(folder: Path) -> None:
             shutil.rmtree(folder / name)
 
 
+def _install_python(folder: Path) -> None:
+    asyncio.run(install_from_conda_forge((f"python={_PYTHON_VERSION}",), folder, PYTHON_PREFIX))
+    # Use the system's certificate authorities, as a distribution's Python does.
+    (folder / "ssl/cert.pem").unlink()
+    (folder / "ssl/cert.pem").symlink_to("/etc/ssl/certs/ca-certificates.crt")
+    # Containers cannot write here, so each command would compile the standard library again.
+    _run(folder / "bin/python3", "-m", "compileall", "-q", folder / f"lib/python{_PYTHON_VERSION}")
+    _run("chmod", "-R", "a+rX", folder)
+
+
 def _bootstrap_base_system(folder: Path) -> None:
-    """Write `root.tar`, the Debian release of the image's base with that release's Python."""
+    """Write `root.tar`, with the Debian release and the Python version of the image's base."""
     unused = ("doc", "info", "locale", "man")
     _run(
         *("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"),
         *("mmdebstrap", "--quiet", "--variant=minbase", f"--include={_BASE_PACKAGES}"),
         *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in unused),
+        f'--customize-hook=cp --archive {shlex.quote(str(PYTHON.find()))} "$1{PYTHON_PREFIX}"',
+        f'--customize-hook=ln --symbolic {PYTHON_PREFIX}/bin/python3 "$1/usr/local/bin"',
         *(_SUITE, folder / "root.tar"),
     )
 
@@ -128,7 +145,8 @@ def _download_wheels(folder: Path) -> None:
 UNPACKED_PACKAGES = Download(
     "packages", f"{platform.freedesktop_os_release()} {NODE_PACKAGES}", _unpack_node_packages
 )
-BASE_SYSTEM = Download("base", f"{_SUITE} {_BASE_PACKAGES}", _bootstrap_base_system)
+PYTHON = Download("python", _PYTHON_VERSION, _install_python)
+BASE_SYSTEM = Download("base", f"{BASE_IMAGE} {_BASE_PACKAGES}", _bootstrap_base_system)
 WHEELS = Download(
     "wheels",
     _PYTHON_VERSION + "".join(lock.read_text(encoding="utf-8") for lock in _LOCKS),
@@ -136,7 +154,7 @@ WHEELS = Download(
 )
 
 if __name__ == "__main__":
-    for download in (UNPACKED_PACKAGES, BASE_SYSTEM, WHEELS):
+    for download in (UNPACKED_PACKAGES, PYTHON, BASE_SYSTEM, WHEELS):
         try:
             download.install()
         except (OSError, subprocess.CalledProcessError) as error:

@@ -7,7 +7,6 @@ started it, even if that process is killed. `node.sh` sets it up.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
 import subprocess
@@ -210,6 +209,7 @@ class Node(Server):
 
 
 def _enter_namespace(descriptor: int) -> None:
-    """Call setns(2), which the module `os` offers only from Python 3.12 on."""
-    if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0) != 0:
-        raise NodeRefusedError(f"this machine refuses setns: {os.strerror(ctypes.get_errno())}")
+    try:
+        os.setns(descriptor)
+    except OSError as error:
+        raise NodeRefusedError(f"this machine refuses setns: {error.strerror}") from error

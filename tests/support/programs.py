@@ -93,7 +93,7 @@ TOOLSETS = {
     "compose": Toolset(
         ("docker-compose",), ("docker-compose=5",), "test-deployment", from_path=False
     ),
-    "node": Toolset(("node", "npm"), ("nodejs=24",), "test-clients", from_path=False),
+    "node": Toolset(("node", "npm"), ("nodejs=26",), "test-clients", from_path=False),
     # No upper bound: a new Python release should break this project's CI before it breaks users.
     "newest-python": Toolset(("python",), ("python>=3.15",), "test-deployment", from_path=False),
     "actionlint": Toolset(("actionlint",), ("actionlint=1.7",), "test-deployment", from_path=False),
@@ -140,21 +140,30 @@ def install(toolset: Toolset) -> None:
             return
         print(f"==> installing {', '.join(toolset.packages)} into {toolset.prefix}", flush=True)
         shutil.rmtree(toolset.prefix, ignore_errors=True)
-        with TemporaryDirectory(dir=toolset.prefix.parent) as downloads:
-            asyncio.run(_install_from_conda_forge(toolset, Path(downloads)))
+        asyncio.run(install_from_conda_forge(toolset.packages, toolset.prefix))
         toolset.marker.touch()
 
 
-async def _install_from_conda_forge(toolset: Toolset, downloads: Path) -> None:
+async def install_from_conda_forge(
+    packages: tuple[str, ...], prefix: Path, runs_at: str | None = None
+) -> None:
+    """Install packages. `runs_at` is the directory's path in a container that will use them."""
     import rattler
 
-    records = await rattler.solve(
-        ["conda-forge"],
-        toolset.packages,
-        gateway=rattler.Gateway(cache_dir=downloads),
-        virtual_packages=rattler.VirtualPackage.detect(),
-    )
-    await rattler.install(records, toolset.prefix, cache_dir=downloads, show_progress=False)
+    with TemporaryDirectory(dir=prefix.parent) as downloads:
+        records = await rattler.solve(
+            ["conda-forge"],
+            packages,
+            gateway=rattler.Gateway(cache_dir=Path(downloads)),
+            virtual_packages=rattler.VirtualPackage.detect(),
+        )
+        await rattler.install(
+            records,
+            prefix,
+            cache_dir=Path(downloads),
+            show_progress=False,
+            alternative_target_prefix=runs_at,
+        )
 
 
 def main(names: list[str]) -> int:

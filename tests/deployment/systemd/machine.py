@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
+from tests.deployment.downloads import PYTHON, PYTHON_PREFIX
 from tests.support.docs.guides import with_strict_umask
 from tests.support.paths import ROOT
 from tests.support.stand import eventually
@@ -41,7 +42,7 @@ class Machine:
         environment: Mapping[str, str],
     ) -> None:
         self._folder = folder
-        self._binds = binds
+        self._binds = {PYTHON.find(): PYTHON_PREFIX, **binds}
         self._writable = writable
         self._environment = {
             **{
@@ -49,7 +50,7 @@ class Machine:
                 for name, value in os.environ.items()
                 if name.startswith(INHERITED_ENV_PREFIXES)
             },
-            "PATH": "/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/tools",
+            "PATH": f"/usr/local/sbin:{PYTHON_PREFIX}/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/tools",
             "HOME": "/root",
             **environment,
         }

@@ -17,6 +17,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from rotator.sandbox.server import Sandbox
+from tests.deployment.downloads import PYTHON_PREFIX
 from tests.deployment.systemd.machine import Machine
 from tests.support.docs.guides import blocks
 from tests.support.paths import ROOT
@@ -75,7 +76,7 @@ class User:
     def shell(self, script: str, *, show: bool = False) -> str:
         """Log in, run a script at the simulated OpenRouter's time, and log out."""
         login = (
-            f'set -e; export PATH="$HOME/.local/bin:$PATH" {"PYTHONPATH=/opt/past" * bool(self.clock.shift)} '
+            f'set -e; export PATH="$HOME/.local/bin:$PATH:{PYTHON_PREFIX}/bin" {"PYTHONPATH=/opt/past" * bool(self.clock.shift)} '
             f"OPENROUTER_MANAGEMENT_KEY={self.sandbox.management_key}\n{script}"
         )
         # pip's variables lead to the package index.
@@ -106,7 +107,7 @@ class User:
 
     def set_up_rotator(self) -> None:
         """Run the three commands. 40 days pass before the last."""
-        self.shell("pipx install /srv/wheel/*.whl", show=True)
+        self.shell("pipx install --python python3.15 /srv/wheel/*.whl", show=True)
         self.clock.shift = timedelta(days=-40)
         self.start_application()
         url = self.sandbox.openrouter_url
@@ -223,7 +224,7 @@ def test_a_user_timer_gives_an_application_a_new_key(machine: Machine, user: Use
     for command in re.findall(r"`sudo (loginctl .*?)`", user.installed):
         machine.run(*command.split())
     machine.run("test", "-e", "/var/lib/systemd/linger/ada")
-    user.shell("pipx reinstall openrouter-rotator")
+    user.shell("pipx reinstall --python python3.15 openrouter-rotator")
     (name,) = set(re.findall(r"rotator-\w{8}(?=\.timer)", user.installed))
 
     # The machine was off when a run was due. Nobody is logged in when it starts again.
