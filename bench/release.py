@@ -22,7 +22,7 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from statistics import median
-from typing import Any, TypeVar
+from typing import Any
 
 from packaging.version import Version
 
@@ -45,7 +45,6 @@ ROTATION_RUNS = 5
 STARTUP_COMMANDS = (("--help",), ("status",), ("rotate", "app"), ("run", "--once"))
 REJECTION = "rejected by the benchmark"
 
-Sample = TypeVar("Sample")
 Timer = Callable[[], float]
 """Runs a command of one version, and returns its CPU time in seconds."""
 
@@ -103,7 +102,7 @@ def time_rotations(source: Path, command: list[str], environment: dict[str, str]
         sys.exit(f"`rotate --all` in {source} exited with {error.returncode}:\n{error.stderr}")
 
 
-def run_in_turns(timers: Sequence[Callable[[], Sample]], runs: int) -> list[list[Sample]]:
+def run_in_turns[Sample](timers: Sequence[Callable[[], Sample]], runs: int) -> list[list[Sample]]:
     """Return each timer's samples. The order alternates, so that changing load affects all alike."""
     samples: dict[Callable[[], Sample], list[Sample]] = {timer: [] for timer in timers}
     for number in range(runs):

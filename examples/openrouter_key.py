@@ -52,7 +52,7 @@ class OpenRouterKey(httpx.Auth):
         self._key = ""
         self._read_at = 0.0
 
-    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response]:
         if self._is_stale():
             self._read()
         request.headers["Authorization"] = f"Bearer {self._key}"

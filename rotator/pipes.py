@@ -18,7 +18,7 @@ def wait_until_writable(stream: Any, seconds: float) -> bool:
     """
     try:
         descriptor: int = stream.fileno()
-    except (AttributeError, OSError, ValueError):
+    except AttributeError, OSError, ValueError:
         return True
     poll = select.poll()
     poll.register(descriptor, select.POLLOUT)

@@ -31,7 +31,7 @@ def limit_retained_memory() -> None:
         import ctypes
 
         mallopt = ctypes.CDLL(None).mallopt
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return  # Python was built without ctypes, or the C library is not glibc.
     mallopt(_M_ARENA_MAX, 1)
     mallopt(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES)

@@ -102,7 +102,7 @@ def shorten_columns(
         for index in indexes:
             excess = sum(widths) + len(_GAP) * (len(widths) - 1) - width
             widths[index] = min(widths[index], max(min_width, widths[index] - excess))
-    return [list(map(_shorten, row, widths)) for row in table]
+    return [list(map(_shorten, row, widths, strict=False)) for row in table]
 
 
 def _shorten(text: str, width: int) -> str:

@@ -11,5 +11,5 @@ def parse_http_date(text: str | None) -> datetime | None:
     try:
         parsed = parsedate_to_datetime(text or "")
         return parsed.replace(tzinfo=parsed.tzinfo or UTC).astimezone(UTC)
-    except (ValueError, TypeError, IndexError, OverflowError):
+    except ValueError, TypeError, IndexError, OverflowError:
         return None

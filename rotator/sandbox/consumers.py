@@ -87,7 +87,7 @@ class _Connection:
             self._http.request(method, self._prefix + path, payload, headers)
             response = self._http.getresponse()
             return response.status, response.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             self.close()
             raise
 
@@ -190,7 +190,7 @@ class ConsumerFleet:
         try:
             _, body = vault.call("GET", path, {"X-Vault-Token": self._vault_token})
             value = json.loads(body)["data"]["data"][target.field]
-        except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError):
+        except OSError, http.client.HTTPException, ValueError, KeyError, TypeError:
             pass
         with self._lock:
             self._report.reads += 1

@@ -89,7 +89,7 @@ class TcpProxy:
             async with asyncio.TaskGroup() as both:
                 both.create_task(self._pump(reader, upstream))
                 both.create_task(self._pump(upstream_reader, writer))
-        except* (OSError, asyncio.IncompleteReadError):
+        except* OSError, asyncio.IncompleteReadError:
             pass
         finally:
             for side in (writer, upstream):

@@ -5,15 +5,12 @@ from __future__ import annotations
 import os
 import zlib
 from collections.abc import Callable, Iterable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 FULL = os.environ.get("ROTATOR_TEST_FULL") == "1"
 """Whether to run whole tables and full-length simulations. The long make targets set it."""
 
 
-def sample(
+def sample[T](
     cases: Iterable[T], *, one_in: int, seed: str, always: Callable[[T], bool] = lambda _: False
 ) -> list[T]:
     """Return every `one_in`-th case, and at least one; in a full run, all cases.

@@ -146,7 +146,7 @@ def parse_event(line: bytes) -> dict[str, Any] | None:
             datetime.fromisoformat(record["ts"]).tzinfo and type(record["seq"]) is int
         )
         texts = [record[name] for name in ("chain", "prev", "event")]
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         return None
     return record if has_time_and_seq and all(isinstance(text, str) for text in texts) else None
 

@@ -38,7 +38,7 @@ def read_move_marker(directory: StoreDirectory) -> MoveMarker | None:
     try:
         document = json.loads(file.data)
         return MoveMarker(str(document["destination"]), document["complete"] is True)
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         detail = f"{path} is damaged"
         advice = "delete it only if this store was not moved elsewhere"
         raise RejectedError(STORE, operation, detail, advice) from None

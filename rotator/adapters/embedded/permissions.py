@@ -99,7 +99,7 @@ def is_readable_without_ownership(file: Path) -> bool:
         if hasattr(os, "listxattr") and ACL_ATTRIBUTE in os.listxattr(file):
             return True
         owner = pwd.getpwuid(status.st_uid)
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return True
     is_member = status.st_gid in os.getgrouplist(owner.pw_name, owner.pw_gid)
     return is_member or bool(status.st_mode & stat.S_IROTH)

@@ -44,7 +44,7 @@ class Versions:
         try:
             document = None if text is None else json.loads(text)
             return LedgerRecord(number, datetime.fromisoformat(created_at), now, document=document)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             detail = f"version {number} is damaged"
             advice = "restore the database from a backup"
             raise RejectedError(STORE, f"read {path}", detail, advice) from None
@@ -122,7 +122,7 @@ def _encode(operation: str, document: Mapping[str, Any]) -> str:
             dict(document), separators=(",", ":"), allow_nan=False, ensure_ascii=False
         )
         size = len(text.encode())
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         size = None  # The error is raised below, so that it has no context with the content.
     if size is None:
         raise RejectedError(STORE, operation, "the data is not JSON")

@@ -27,7 +27,7 @@ def parse_activity(result: RequestResult) -> tuple[ActivityRow, ...] | None:
         return None
     try:
         return tuple(map(_parse_row, rows))
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None
 
 

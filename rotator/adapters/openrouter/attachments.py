@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from threading import Lock
-from typing import Any, Protocol, TypeGuard, TypeVar
+from typing import Any, Protocol, TypeGuard
 
 from rotator.adapters.openrouter.errors import SERVICE, RequestResult
 from rotator.adapters.openrouter.listing import PAGE_OVERLAP_ROWS, PAGE_SIZE
@@ -20,7 +20,6 @@ from rotator.core.keys.model import IssuedKey
 from rotator.errors import Problem, RejectedError, TooLargeError, TransientError
 from rotator.ports import Clock
 
-T = TypeVar("T")
 _AttachmentRow = tuple[Attachment, list[str], Mapping[str, Any]]
 """A row of a listing: the attachment, the hashes of its keys, and the raw JSON object."""
 
@@ -53,7 +52,7 @@ class RequestSender(Protocol):
     If `parse` returns None, the matching `ServiceError` is raised.
     """
 
-    def __call__(
+    def __call__[T](
         self,
         operation: str,
         path: str,

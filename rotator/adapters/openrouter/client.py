@@ -151,7 +151,7 @@ def _parse_json_leniently(text: bytes | bytearray) -> Any:
     """Parse JSON, tolerating invalid UTF-8 and huge integers. Return None if it is malformed."""
     try:
         return json.loads(text.decode("utf-8-sig", "replace"), parse_int=_parse_json_integer)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

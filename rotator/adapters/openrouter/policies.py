@@ -97,7 +97,7 @@ class PoliciesApi:
             caller = self._request(
                 "read the account's type", "/key", _parse_caller, {}, time_left()
             )
-        except (RejectedError, UnauthorizedError):
+        except RejectedError, UnauthorizedError:
             return False
         if "organization_id" in caller:
             return caller["organization_id"] is None
@@ -115,7 +115,7 @@ class PoliciesApi:
         time_left = start_countdown(self._clock, "list guardrail policies", timeout)
         try:
             return self._list_policies_of_kind(kind, workspace, time_left)
-        except (RejectedError, UnauthorizedError):
+        except RejectedError, UnauthorizedError:
             return []
         except ServiceError:
             return [PolicySummary(Attachment(kind, ""), affects_keys=True, is_assumed=True)]

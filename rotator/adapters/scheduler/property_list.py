@@ -42,5 +42,5 @@ def parse_config(agent: str) -> Path | None:
     try:
         arguments = plistlib.loads(agent.encode())["ProgramArguments"]
         return Path(arguments[arguments.index("--config") + 1])
-    except (ExpatError, LookupError, TypeError, ValueError):
+    except ExpatError, LookupError, TypeError, ValueError:
         return None

@@ -10,12 +10,9 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from rotator.ports import Clock, StoredVersion
 from rotator.wait_budget import WaitBudget
-
-V = TypeVar("V", bound=StoredVersion)
 
 MAX_REPLICATION_LAG_SECONDS = 3.0
 """Seconds for which a standby may be behind the active node."""
@@ -48,7 +45,9 @@ class ReadConsistency:
             if self._expected_version(path) == cas:
                 self._newest_versions[path] = cas + 1, self._clock.monotonic()
 
-    def read(self, path: str, fetch: Callable[[], V], version: int | None = None) -> V:
+    def read[V: StoredVersion](
+        self, path: str, fetch: Callable[[], V], version: int | None = None
+    ) -> V:
         """Call `fetch` for the current or the given version, and retry while it is stale.
 
         If the retries run out, the stale result is returned, and the versions known for all paths

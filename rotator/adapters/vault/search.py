@@ -11,15 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import TypeVar
 
 from rotator.adapters.vault.client import MountedPath, VaultClient, validate_secret_path
 from rotator.adapters.vault.errors import SERVICE
 from rotator.adapters.vault.kv import VaultSecretStore, list_folder
 from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.ports import Clock, SecretVersion
-
-T = TypeVar("T")
 
 MAX_REQUESTS_PER_SECOND = 200
 """The search's rate limit. Even a small Vault handles thousands of requests per second."""
@@ -173,7 +170,7 @@ class VaultSearch:
         assert mounted is not None
         return mounted
 
-    def _map_rate_limited(
+    def _map_rate_limited[T](
         self, request: Callable[[str], T], paths: Iterable[str], stopping: Callable[[], bool]
     ) -> Iterator[tuple[str, T | ServiceError]]:
         """Call `request` for each path in rate-limited parallel batches. Yield results in order.
@@ -193,7 +190,7 @@ class VaultSearch:
                     started_at + len(batch) / MAX_REQUESTS_PER_SECOND - self._clock.monotonic()
                 )
 
-    def _call_with_retries(self, request: Callable[[str], T], path: str) -> T | ServiceError:
+    def _call_with_retries[T](self, request: Callable[[str], T], path: str) -> T | ServiceError:
         """Call `request`, retrying transient errors, and return its result or its error.
 
         `UnauthorizedError` propagates, because a rejected token ends the search.

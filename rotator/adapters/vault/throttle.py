@@ -7,13 +7,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
-from typing import TypeVar
 
 from rotator.errors import TransientError
 from rotator.ports import Clock
 from rotator.wait_budget import WaitBudget
-
-T = TypeVar("T")
 
 MAX_WAIT_SECONDS = 5.0
 """How long one request waits for the quota, whose interval is one second by default."""
@@ -39,7 +36,7 @@ class QuotaThrottle:
         self._queue_changed = threading.Condition()
         self._fail_fast_until = -inf
 
-    def send(self, attempt: Callable[[], T], timeout: float) -> T:
+    def send[T](self, attempt: Callable[[], T], timeout: float) -> T:
         """Return the first result of `attempt` that is not a 429, or the last result.
 
         Writes are repeated too, because Vault applies a quota before it handles a request.

@@ -27,7 +27,7 @@ def _parse_since(value: str) -> datetime:
         pass
     try:
         midnight = datetime.combine(date.fromisoformat(value), time()).astimezone()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         message = "must be a duration such as 7d or 12h, or a date such as 2026-12-24"
         raise click.BadParameter(message) from None
     if midnight > now:

@@ -70,7 +70,7 @@ def _render_table(lines: list[str], columns: int) -> Iterator[str]:
     widths = [max(map(len, column)) for column in zip(header, *rows, strict=False)]
     if sum(widths) + 2 * (len(widths) - 1) <= columns:
         for row in (header, *rows):
-            yield "  ".join(map(str.ljust, row, widths)).rstrip()
+            yield "  ".join(map(str.ljust, row, widths, strict=False)).rstrip()
         return
     for row in rows:
         yield wrap_line("".join(row[:1]), columns, 2)

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from functools import wraps
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import click
@@ -16,8 +16,6 @@ from rotator.network.tls import create_tls_context, describe_authorities_error
 from rotator.network.urls import is_http_url
 from rotator.secret import Secret
 from rotator.services.common.standalone import NetworkOptions
-
-T = TypeVar("T")
 
 
 def _parse_proxy(value: str) -> Secret:
@@ -55,7 +53,7 @@ def _parse_ca_cert(value: str) -> Path:
     return path
 
 
-def network_options(command: Callable[..., T]) -> Callable[..., T]:
+def network_options[T](command: Callable[..., T]) -> Callable[..., T]:
     """Add ``--proxy`` and ``--ca-cert`` to a command, which receives both as `network`."""
 
     @click.option(

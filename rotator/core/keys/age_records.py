@@ -125,7 +125,7 @@ def decode_age_records(document: Mapping[str, Any]) -> tuple[AgeRecord, ...] | N
             )
             for fields in document["records"]
         )
-    except (LookupError, TypeError, ValueError, OverflowError):
+    except LookupError, TypeError, ValueError, OverflowError:
         return None
     # A record that has lost its keys would pass for that of an empty account.
     is_whole = all(

@@ -10,12 +10,10 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from rotator.errors import ServiceError
 from rotator.ports import Clock
-
-P = TypeVar("P")
 
 MAX_SECONDS_BETWEEN_CALLS = 300.0
 """How long a worker may go without a call. This includes waiting for the rate limiter."""
@@ -101,7 +99,7 @@ class ActivityTracker:
             )
 
 
-def track_port_calls(
+def track_port_calls[P](
     port: P,
     name: str,
     tracker: ActivityTracker,

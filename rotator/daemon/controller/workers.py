@@ -10,14 +10,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
-from typing import TypeVar
 
 from rotator.core.target import Target
 from rotator.daemon.controller.watchdog import ActivityTracker
 
 _log = logging.getLogger("rotator.daemon.workers")
-
-T = TypeVar("T")
 
 
 class TaskPriority(IntEnum):
@@ -101,7 +98,7 @@ class WorkerPool:
                 return
         on_done()
 
-    def map(
+    def map[T](
         self,
         work: Callable[[Target], T],
         targets: Iterable[Target],

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeVar
 
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest, is_emergency
@@ -14,8 +13,6 @@ from rotator.engine.observation.observe import Observation
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.outcome import baseline_key, describe_blocker
 from rotator.engine.reconcile import ReconcileReport, reconcile
-
-T = TypeVar("T")
 
 MIN_RETRY_SECONDS = 0.5
 
@@ -55,7 +52,7 @@ class WaitReporter:
         self._operation.report_wait(reason)
 
 
-def run_until(
+def run_until[T](
     operation: Operation,
     request: OperatorRequest | None,
     check: Callable[[ReconcileReport], T | None],

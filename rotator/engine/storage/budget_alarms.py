@@ -30,7 +30,7 @@ def _decode(document: Mapping[str, Any] | None) -> Mapping[str, Alarms]:
             workspace: {name: _decode_alarm(entry) for name, entry in entries.items()}
             for workspace, entries in (document or {})["workspaces"].items()
         }
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         return {}
 
 

@@ -22,7 +22,7 @@ def _decode(document: Mapping[str, Any] | None) -> Sequence[CreditReading]:
         return [
             CreditReading(parse_timestamp(at), float(used)) for at, used in (document or {})["used"]
         ]
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return []
 
 

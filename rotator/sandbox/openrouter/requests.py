@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import uuid
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError
 
@@ -127,10 +127,7 @@ class PolicyQuery(BaseModel):
     workspace_id: uuid.UUID | None = None
 
 
-ModelT = TypeVar("ModelT", bound=BaseModel)
-
-
-def parse(model: type[ModelT], value: Any) -> ModelT:
+def parse[ModelT: BaseModel](model: type[ModelT], value: Any) -> ModelT:
     """Return a body or query as an instance of `model`, or raise a 400 naming the first error."""
     try:
         return model.model_validate(value)

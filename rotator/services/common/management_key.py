@@ -14,7 +14,7 @@ def hash_management_key(runtime: Runtime) -> str:
     source = runtime.config.openrouter.management_key
     try:
         return runtime.secret_resolver.read(source, "the management key").sha256()
-    except (ConfigurationError, ServiceError):
+    except ConfigurationError, ServiceError:
         return ""
 
 

@@ -36,7 +36,7 @@ def read_project_file(path: Path) -> str:
     """Return a file's text, which may contain secrets, or "" if the file is unreadable."""
     try:
         return application_files.read_text(path).reveal()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

@@ -72,7 +72,7 @@ def analyze_shell_command(script: str) -> ShellAnalysis:
     parser = _Parser(script)
     try:
         reads = parser.parse_list(r"\Z")
-    except (_UnknownSyntaxError, RecursionError):
+    except _UnknownSyntaxError, RecursionError:
         return ShellAnalysis()
     return ShellAnalysis(
         reads,

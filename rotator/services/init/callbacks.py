@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 
 class InitPrompts(Protocol):
@@ -34,7 +32,7 @@ class InitConsole(Protocol):
 
     def warn(self, message: str) -> None: ...
 
-    def track_reads(self, results: Iterator[T], total: int) -> Iterator[T]:
+    def track_reads[T](self, results: Iterator[T], total: int) -> Iterator[T]:
         """Yield `results` unchanged as each secret is read, for example to show a progress bar."""
         ...
 

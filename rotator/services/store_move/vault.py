@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from rotator.adapters.embedded.transfer import MovingStore
 from rotator.adapters.embedded.versions import KEPT_VERSIONS
@@ -41,9 +41,6 @@ from rotator.services.store_move.workflow import MovePlan, MoveResult, move_stor
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 from rotator.wiring.vault_capabilities import WRITE_CAPABILITIES
-
-A = TypeVar("A")
-T = TypeVar("T")
 
 _PATHS_PER_CAPABILITY_REQUEST = 200
 _ROSTER_FOLDER = "groups/"
@@ -258,7 +255,7 @@ class _VaultDestination:
         """Return whether Vault has an installation document, even that of another installation."""
         return read_installation(self._runtime.ledgers) is not None
 
-    def _map(self, function: Callable[[A], T], items: Iterable[A]) -> list[T]:
+    def _map[A, T](self, function: Callable[[A], T], items: Iterable[A]) -> list[T]:
         """Call a function on each item concurrently, and return the results in the items' order."""
         return map_in_threads(self._runtime.config.daemon.workers, function, items)
 

@@ -131,7 +131,7 @@ class Process:
             return
         try:
             self.context.issuer.whoami_management()
-        except (ServiceError, ProcessDeath):
+        except ServiceError, ProcessDeath:
             return
         self.context.rate_limiter.unblock_writes()
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from rotator.errors import (
     AuditUnavailableError,
@@ -17,8 +17,6 @@ from rotator.errors import (
     TransientError,
     UnauthorizedError,
 )
-
-T = TypeVar("T")
 
 
 class Kind(StrEnum):
@@ -150,7 +148,7 @@ class Faults:
     very_late_by: timedelta = timedelta(minutes=15)
     slow_by: timedelta = timedelta(minutes=10)
 
-    def call(
+    def call[T](
         self,
         service: str,
         name: str,
@@ -221,7 +219,7 @@ class Faults:
             pauses_writes=limited and service == "openrouter",
         )
 
-    def _handle_lost_response(
+    def _handle_lost_response[T](
         self,
         service: str,
         name: str,
@@ -239,7 +237,7 @@ class Faults:
             service, name, read_back if kind is not Kind.UNSETTLED else lambda: None
         )
 
-    def _confirm_or_raise(
+    def _confirm_or_raise[T](
         self, service: str, name: str, read_back: Callable[[], tuple[T] | None]
     ) -> T:
         """Return the response of a write if the read-back confirms it, and raise otherwise."""

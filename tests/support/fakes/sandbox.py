@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from rotator.adapters.openrouter.activity import _parse_row
 from rotator.adapters.openrouter.keys import KeyParser, build_create_body
@@ -15,8 +15,6 @@ from rotator.ports import CreatedKey
 from rotator.sandbox.openrouter import PAGE_SIZE, ApiError, OpenRouterAccount
 from rotator.secret import Secret
 from tests.support.fakes.faults import Faults
-
-T = TypeVar("T")
 
 
 class SandboxIssuer:
@@ -163,7 +161,7 @@ class SandboxIssuer:
         assert key is not None
         return key
 
-    def _call(self, name: str, effect: Callable[[], T], *, is_write: bool = False) -> T:
+    def _call[T](self, name: str, effect: Callable[[], T], *, is_write: bool = False) -> T:
         """Execute a call with fault injection, and translate the sandbox's API errors."""
 
         def execute() -> T:

@@ -214,7 +214,7 @@ class Proxy:
                         request,
                         lambda replacement=request: proxy._forward(self.upstream, replacement),
                     )
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     response = None  # The server is unreachable: drop the client's connection.
                     self.upstream.close()
                 proxy._record_exchange(Exchange(time.time(), request, response))

@@ -34,6 +34,6 @@ def pause(process: Process, audit_trail: Path) -> None:
 def _is_stopped(pid: int) -> bool:
     try:
         threads = [file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/status")]
-    except (FileNotFoundError, ProcessLookupError):  # A thread exited during the scan.
+    except FileNotFoundError, ProcessLookupError:  # A thread exited during the scan.
         return False
     return bool(threads) and all("State:\tT" in status for status in threads)

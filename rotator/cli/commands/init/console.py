@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import click
 
@@ -16,8 +15,6 @@ from rotator.cli.common.session import InterruptFlag, confirm_or_abort
 from rotator.cli.common.standalone import ask_hidden, ask_management_key
 from rotator.cli.output import echo, escape_controls, warn
 from rotator.core.formatting import pluralize
-
-T = TypeVar("T")
 
 _MIN_SECRETS_FOR_PROGRESS_BAR = 1_000
 
@@ -38,7 +35,7 @@ class TerminalConsole:
     def warn(self, message: str) -> None:
         warn(message)
 
-    def track_reads(self, results: Iterator[T], total: int) -> Iterator[T]:
+    def track_reads[T](self, results: Iterator[T], total: int) -> Iterator[T]:
         """Yield the results, with a progress bar on a terminal if there are many secrets."""
         if total < _MIN_SECRETS_FOR_PROGRESS_BAR or not sys.stderr.isatty():
             yield from results
