@@ -23,7 +23,9 @@ def connect(store: Path, mode: str) -> Iterator[sqlite3.Connection]:
     """Open the database. A lock that is not released raises `OSError`, like an outage of Vault."""
     try:
         uri = f"file:{store}/rotator.db?mode={mode}"
-        with closing(sqlite3.connect(uri, 1.0, uri=True, isolation_level=None)) as connection:
+        with closing(
+            sqlite3.connect(uri, timeout=1.0, uri=True, isolation_level=None)
+        ) as connection:
             yield connection
     except sqlite3.OperationalError as error:
         raise OSError(str(error)) from None
