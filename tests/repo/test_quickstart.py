@@ -105,7 +105,7 @@ def reader(embedded):
 def test_the_quickstart_leads_from_a_file_to_an_application_with_a_new_key(reader):
     install, add, selftest, schedule, rotate = blocks("quickstart.md")
     assert selftest == "rotator selftest\n"  # which the tests of the self-test run
-    assert install == "pipx install .\n"  # not run: the tests install the package with uv and pip
+    assert install == "pipx install --python python3.15 .\n"  # which the deployment tests run
     reader.paste(add + schedule + rotate)
     assert "run --once" in (reader.home / "crontab").read_text()
     assert reader.key_in("billing/loaded") != reader.keys["billing"]

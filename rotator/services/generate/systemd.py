@@ -64,7 +64,7 @@ def inspect_installation(config: Config, executable: Path | None) -> ServiceSett
         problems += [
             f"the service cannot run this installation of rotator: {obstacle}",
             (
-                "as root, run `python3 -m venv /opt/rotator`, install rotator with "
+                "as root, run `python3.15 -m venv /opt/rotator`, install rotator with "
                 "`/opt/rotator/bin/pip install`, run `chmod -R a+rX /opt/rotator`, and repeat this "
                 f"command with {_SHIPPED_EXECUTABLE}; see `rotator docs install-systemd`"
             ),

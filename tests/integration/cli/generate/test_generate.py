@@ -137,7 +137,7 @@ def test_a_program_that_the_service_cannot_run_is_refused(
     result = generate(config, "systemd", "--executable", executable)
     assert (result.exit_code, result.stdout) == (2, "")
     assert cause in result.stderr
-    assert "python3 -m venv /opt/rotator" in result.stderr
+    assert "python3.15 -m venv /opt/rotator" in result.stderr
 
 
 @pytest.mark.usefixtures("visible")
