@@ -8,12 +8,17 @@ from contextlib import contextmanager
 
 import pytest
 
+from rotator.daemon.controller import reconciler
 from rotator.daemon.jobs import Job
+from rotator.engine import resync
+from rotator.engine.actions import rotate
+from rotator.engine.rate_limiter import RateLimiter
+from rotator.engine.reconcile import reconcile
 from rotator.services.common import daemon_reload
 from rotator.wiring.approved_edits import locate_approval
 from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.scenarios.existing_keys import run
-from tests.support.stand import eventually
+from tests.support.stand import CALM, eventually
 
 APPLIED = "has applied this change"
 LIMIT = ("add", "--name", "shop", "--limit", "5/month", "--yes")
@@ -92,6 +97,74 @@ def test_a_revocation_is_no_outage_and_creates_no_key(stand):
     assert stand.issued()[stand.served("shop")]["disabled"]
     events = [event["event"] for event in stand.events()]
     assert events.index("process.reload") < events.index("key.disable")
+
+
+@contextmanager
+def pausing_shop(monkeypatch, owner, step):
+    """Pause shop's reconcile before a step. At the end, let that reconcile finish."""
+    is_paused, may_continue, has_finished = (threading.Event() for _ in range(3))
+    worker = threading.local()
+    original = getattr(owner, step)
+
+    def pause(*args, **options):
+        if getattr(worker, "target", None) == "shop":
+            worker.was_paused = True
+            is_paused.set()
+            may_continue.wait(120)
+        return original(*args, **options)
+
+    def track(context, target, **options):
+        worker.target = target.name
+        worker.was_paused = False
+        report = reconcile(context, target, **options)
+        if worker.was_paused:
+            has_finished.set()
+        return report
+
+    monkeypatch.setattr(owner, step, pause)
+    for module in (reconciler, resync):
+        monkeypatch.setattr(module, "reconcile", track)
+    try:
+        yield is_paused
+    finally:
+        may_continue.set()
+    eventually(has_finished.is_set, "the paused reconcile has finished")
+
+
+@pytest.mark.parametrize(
+    ("options", "on_disabled"), [("", "hold"), ("--revoke", "hold"), ("--revoke", "rotate")]
+)
+def test_a_waiting_rotation_ends_with_its_target(stand, monkeypatch, options, on_disabled):
+    stand.write(["billing", "shop"], f'{CALM}\non_disabled = "{on_disabled}"')
+    served = stand.served("shop")
+    with following(stand) as daemon, pausing_shop(monkeypatch, RateLimiter, "acquire") as is_paused:
+        daemon.rotate_all()
+        eventually(is_paused.is_set, "shop's rotation waits")
+        assert APPLIED in run(stand, "remove", "shop", *options.split(), "--yes")
+    assert stand.served("shop") == served
+    events = [event["event"] for event in stand.events() if event.get("target") == "shop"]
+    assert "target.attention" not in events
+
+
+def test_a_rotation_that_has_its_permit_does_not_claim_a_removed_target(stand, monkeypatch):
+    """A revocation writes the ledger only after the reload, so no conflict stops that claim."""
+    served = stand.served("shop")
+    step = "read_inherited_attachments"
+    with running(stand) as daemon, pausing_shop(monkeypatch, rotate, step) as is_paused:
+        wait_until_resynced(daemon)
+        daemon.rotate_all()
+        eventually(is_paused.is_set, "shop's rotation has its permit")
+        stand.write(["billing"])
+        daemon.reload()
+    assert stand.served("shop") == served
+
+
+def test_a_waiting_limit_is_not_set_after_the_removal_of_its_target(stand, monkeypatch):
+    with following(stand), pausing_shop(monkeypatch, RateLimiter, "acquire") as is_paused:
+        assert APPLIED in run(stand, *LIMIT)
+        eventually(is_paused.is_set, "shop's limit waits")
+        assert APPLIED in run(stand, "remove", "shop", "--yes")
+    assert stand.issued()[stand.served("shop")]["limit"] is None
 
 
 def test_a_manual_edit_is_shown_and_keeps_a_command_s_edit_waiting(stand):
