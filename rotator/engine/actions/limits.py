@@ -52,6 +52,7 @@ def set_key_limit(attempt: ActionAttempt, action: SetKeyLimit) -> None:
             Reason.LIMIT_NOT_SET, detail, retry_after=_RETRY_AFTER_REJECTION_SECONDS
         )
     acquire_write_permit(attempt)
+    attempt.require_not_removed()
     target = attempt.snapshot.target
     # Checked after the wait, or an outdated limit could overwrite one that a command has just set.
     if attempt.context.refresh_target(target) != target:

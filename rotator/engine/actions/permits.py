@@ -22,8 +22,8 @@ def acquire_write_permit(attempt: ActionAttempt) -> None:
     Call this before acquiring the claim, so that the claim does not age in the queue.
 
     Raises:
-        ActionFailedError: the wait would be too long, so the action is deferred, or the target was
-            removed during the wait. Neither counts as a failure.
+        ActionFailedError: the wait would be too long. The action is deferred, and does not count as
+            a failure.
         ShutdownRequestedError: the process was asked to stop.
     """
     priority = _PRIORITY_BY_REASON.get(attempt.reason, WritePriority.SCHEDULED)
@@ -40,4 +40,3 @@ def acquire_write_permit(attempt: ActionAttempt) -> None:
         raise ActionFailedError(
             reason, error.detail, retry_after=retry_after, is_expected=True
         ) from None
-    attempt.require_not_removed()

@@ -8,12 +8,15 @@ from contextlib import contextmanager
 
 import pytest
 
+from rotator.core.ledger.edits.leaks import MarkCompromised
 from rotator.daemon.controller import reconciler
 from rotator.daemon.jobs import Job
 from rotator.engine import resync
 from rotator.engine.actions import rotate
+from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import reconcile
+from rotator.sandbox.openrouter import key_hash
 from rotator.services.common import daemon_reload
 from rotator.wiring.approved_edits import locate_approval
 from tests.support.daemon.harness import running, wait_until_resynced
@@ -157,6 +160,27 @@ def test_a_rotation_that_has_its_permit_does_not_claim_a_removed_target(stand, m
         stand.write(["billing"])
         daemon.reload()
     assert stand.served("shop") == served
+
+
+@pytest.mark.parametrize("has_leaked", [False, True])
+def test_a_key_that_is_published_during_a_removal_is_delivered(stand, monkeypatch, has_leaked):
+    old = stand.value("shop")
+    file = stand.folder / "shop.env"
+    file.write_text(f"OPENROUTER_API_KEY={old}\n")
+    file.chmod(0o600)
+    append(stand, f'files = ["{file}"]\n')
+    with running(stand) as daemon, pausing_shop(monkeypatch, rotate, "_verify_key") as is_paused:
+        wait_until_resynced(daemon)
+        if has_leaked:
+            shop = daemon.state.registry.find_configured(["shop"])
+            edit_ledger(daemon.state.context, shop, MarkCompromised())
+        daemon.rotate_all()
+        eventually(is_paused.is_set, "shop has a new key")
+        stand.write(["billing"])
+        daemon.reload()
+    assert stand.value("shop") != old
+    assert stand.value("shop") in file.read_text()
+    assert stand.issued()[key_hash(old)]["disabled"] is has_leaked
 
 
 def test_a_waiting_limit_is_not_set_after_the_removal_of_its_target(stand, monkeypatch):
