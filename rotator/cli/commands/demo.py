@@ -68,10 +68,8 @@ def demo(*, seconds: int, keep: Path | None, as_json: bool) -> int:
             for line in ("", *NEXT_STEPS):
                 echo(line, wrap=False)
             if shutil.which("rotator") is None:  # `make demo` installs only the dependencies
-                echo(
-                    "To get the `rotator` command, first run "
-                    "`pipx install --python python3.15 .` in the checkout."
-                )
+                echo("To get the `rotator` command, first run this in the checkout:")
+                echo("  pipx install --python python3.15 .")
     return exit_codes.FAILURE if result.problems else exit_codes.DONE
 
 
