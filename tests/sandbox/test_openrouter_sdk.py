@@ -71,6 +71,7 @@ def test_the_sdk_sees_its_own_key_and_the_credits(sdk: OpenRouter, sandbox: Sand
             inference.credits.get_credits()
 
     assert (own.label, own.limit_remaining, own.is_management_key) == (created.data.label, 3, False)
+    assert own.data_policy.zdr_required.other is False
     assert sdk.api_keys.get_current_key_metadata().data.is_management_key is True
     assert sdk.credits.get_credits().data.total_usage == 0
 

@@ -22,6 +22,8 @@ BudgetScope = Literal[
 
 DEFAULT_MODEL = "sandbox/echo"
 
+_MODEL_AUTHORS = ("anthropic", "google", "openai", "other", "xai")
+
 
 def key_hash(plaintext: str) -> str:
     """Return the hash by which the API identifies a key."""
@@ -275,6 +277,12 @@ class Key:
             "budgets": budgets,
             "effective_budget": find_effective_budget(budgets),
             "allowed_data_regions": ["global"],
+            # The simulated guardrails have no rules for training or data retention.
+            "data_policy": {
+                "free_model_training_disabled": False,
+                "paid_model_training_disabled": False,
+                "zdr_required": dict.fromkeys(_MODEL_AUTHORS, False),
+            },
             "free_model_daily_requests": {"limit": 1000, "remaining": 1000, "used": 0},
             "is_free_tier": False,
             "is_management_key": self.management,
