@@ -16,9 +16,7 @@ def begin_next_month(stand):
     stand.times.advance(get_limit_period_end("monthly", now) - now + timedelta(hours=1))
 
 
-def test_the_keys_get_the_budget_s_amount_at_the_reset(
-    stand, monkeypatch, receiver, pager, released
-):
+def test_the_keys_have_no_limit_after_the_reset(stand, monkeypatch, receiver, pager, released):
     skip_sleeps(stand.times, monkeypatch.setattr)
     begin_next_month(stand)
     shop = GuardedShop(stand, receiver, pager)
@@ -28,4 +26,4 @@ def test_the_keys_get_the_budget_s_amount_at_the_reset(
     begin_next_month(stand)
     result = Program(stand, released(PREVIOUS)).run_shifted("run", "--once")
     assert result.returncode == 0, result.stdout + result.stderr
-    assert shop.limits()[1] == 50
+    assert shop.limits()[1] is None
