@@ -53,12 +53,15 @@ class TimerScheduler:
         self._scheduler.shutdown(wait=False)
 
     def run_every(self, interval: timedelta, work: Callable[[], object], name: str) -> None:
-        """Run `work` at every interval, starting one interval from now. Replaces timer `name`."""
+        """Run `work` at every interval. Replaces timer `name`, but never postpones its next run."""
+        next_run_at = SystemClock().now() + interval
+        if (previous := self._scheduler.get_job(name)) is not None:
+            next_run_at = min(next_run_at, previous.next_run_time)
         self._scheduler.add_job(
             work,
             _NoCatchUpIntervalTrigger(seconds=interval.total_seconds(), timezone=UTC),
             id=name,
-            next_run_time=SystemClock().now() + interval,
+            next_run_time=next_run_at,
             replace_existing=True,
         )
 

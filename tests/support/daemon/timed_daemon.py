@@ -60,7 +60,8 @@ class TimedDaemon:
         self._resume_startup = None
 
     def run_every(self, interval, work, name) -> None:
-        self._timers[name] = (self.stand.times() + interval, interval, work)
+        due = self.stand.times() + interval
+        self._timers[name] = (min(due, self._timers.get(name, (due,))[0]), interval, work)
 
     def run_after(self, delay, work, name) -> None:
         self._timers[name] = (self.stand.times() + delay, None, work)
