@@ -47,6 +47,12 @@ def is_approval_held(config: Config) -> bool:
     return _read_lines(config)[-2:] == [config.digest, _HELD]
 
 
+def is_held_by_later_command(config: Config) -> bool:
+    """Return whether a command that has edited this version has not finished its delivery."""
+    lines = _read_lines(config)
+    return lines[-1:] == [_HELD] and config.digest in lines[:-2]
+
+
 def is_approved(running: Config, edited: Config) -> bool:
     """Return whether only commands have made these edits, and the file is untouched since.
 

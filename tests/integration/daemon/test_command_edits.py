@@ -17,6 +17,7 @@ from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import reconcile
 from rotator.sandbox.openrouter import key_hash
+from rotator.services.add import vault_secrets
 from rotator.services.common import daemon_reload
 from rotator.wiring.approved_edits import locate_approval
 from tests.support.daemon.harness import running, wait_until_resynced
@@ -260,6 +261,41 @@ def test_the_daemon_waits_for_a_first_push_but_another_command_does_not(embedded
         gate.touch()
         assert APPLIED in " ".join(adding.communicate(timeout=120)[0].split())
         assert list_names(daemon) == ["billing", "ci"]
+
+
+def test_of_two_first_pushes_the_faster_does_not_wait_for_the_slower(embedded):
+    def start_adding(name):
+        log, gate = (embedded.folder / f"{name}.{suffix}" for suffix in ("log", "gate"))
+        push = f"cat > /dev/null; echo >> {log}; while [ ! -e {gate} ]; do sleep 0.05; done"
+        process = embedded.start("add", "--name", name, "--push", push, "--yes")
+        eventually(log.exists, "the push has begun")
+        return process, gate
+
+    embedded.write(["billing"])
+    run(embedded, "run", "--once")
+    with following(embedded) as daemon:
+        outputs = []
+        for process, gate in [start_adding("fast"), start_adding("slow")]:
+            gate.touch()
+            outputs.append(" ".join(process.communicate(timeout=120)[0].split()))
+        assert "when another `rotator add` has finished its delivery" in outputs[0]
+        assert "may have stopped" not in outputs[0]
+        assert APPLIED in outputs[1]
+        assert list_names(daemon) == ["billing", "fast", "slow"]
+
+
+def test_commands_that_add_vault_secrets_concurrently_all_succeed(stand, monkeypatch):
+    lock_config = vault_secrets.lock_config
+
+    def lose_the_race(*arguments):
+        monkeypatch.setattr(vault_secrets, "lock_config", lock_config)
+        stand.write(["billing", "shop", "other"])
+        return lock_config(*arguments)
+
+    stand.put(stand.make_key(), "new")
+    monkeypatch.setattr(vault_secrets, "lock_config", lose_the_race)
+    run(stand, "add", "secret/apps/new", "--yes")
+    assert [one.name for one in stand.config().targets] == ["billing", "shop", "other", "new"]
 
 
 def test_an_approval_that_cannot_be_written_is_named(stand):
