@@ -7,8 +7,8 @@ latest observation. They share a stored record of the alerts that were sent. An 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import KW_ONLY, dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import KW_ONLY, dataclass, replace
 from datetime import datetime, timedelta
 from enum import IntEnum, auto
 from typing import Any
@@ -94,7 +94,8 @@ class Alert:
         second_name: another name under which the alert counts as sent, or "".
         outage_name: the alert under `name_outage_subject` that reports the same outage earlier, or
             "". Urgent destinations get only the first of the two.
-        urgent_after: how long the problem must last before urgent destinations get the alert.
+        notify_after: how long the problem must last before `notify.to` gets the alert.
+        urgent_after: the same for `notify.urgent`.
     """
 
     subject: str
@@ -106,6 +107,7 @@ class Alert:
     position: float = 0.0
     second_name: str = ""
     outage_name: str = ""
+    notify_after: timedelta = timedelta()
     urgent_after: timedelta = timedelta()
 
     @property
@@ -206,6 +208,21 @@ def build_failure_alert(
     else:
         return None
     return build_target_alert(target, FAILURE_ALERT, text, AlertSeverity.FAULT, phrase)
+
+
+def defer_alerts(
+    alert_set: AlertSet,
+    sent_times: Mapping[str, datetime],
+    now: datetime,
+    get_delay: Callable[[Alert], timedelta],
+) -> AlertSet:
+    """Return the set without the alerts whose delay is not over, and with the marks that time them."""
+    marks = {alert: f"{alert.name} first seen" for alert in alert_set.alerts if get_delay(alert)}
+    early = {
+        alert for alert, mark in marks.items() if now - sent_times.get(mark, now) < get_delay(alert)
+    }
+    due = tuple(alert for alert in alert_set.alerts if alert not in early)
+    return replace(alert_set, alerts=due, marks=tuple(marks.values())) if marks else alert_set
 
 
 def find_new_alerts(sent: SentAlerts, current: Mapping[str, AlertSet]) -> Iterator[Alert]:

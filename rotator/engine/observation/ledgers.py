@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
@@ -10,7 +11,9 @@ from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.snapshot import ObservedLedger
 from rotator.core.reasons import Reason
+from rotator.core.target import Target
 from rotator.engine.context import ledger_document_name, walk_documents
+from rotator.errors import RejectedError, ServiceError
 from rotator.ports import LedgerRecord, LedgerStore
 
 
@@ -22,6 +25,19 @@ def read_ledger(ledgers: LedgerStore, target: str) -> Ledger | None:
 def observe_ledger(ledgers: LedgerStore, target: str) -> ObservedLedger:
     """Return a target's ledger, or the reason why it is unusable. Raises `ServiceError`."""
     return parse_ledger_record(ledgers.read(ledger_document_name(target)))
+
+
+def is_awaiting_policy(ledgers: LedgerStore, target: Target, error: Exception) -> bool:
+    """Return whether `error` denies the secret of an application that was never readable.
+
+    That is expected between `rotator add` and the update of the Vault policy. Every target that
+    was once readable has a ledger.
+    """
+    is_denial = isinstance(error, RejectedError) and error.is_store_error and error.status == 403
+    with suppress(ServiceError):
+        if is_denial and not target.is_customer:
+            return ledgers.read(ledger_document_name(target.name)).version == 0
+    return False
 
 
 def walk_ledger_names(ledgers: LedgerStore) -> Iterator[str]:
