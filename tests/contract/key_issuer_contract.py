@@ -11,7 +11,8 @@ import pytest
 
 from rotator.core.keys.attachments import LISTABLE_KINDS, Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, find_policy_types_in_use
-from rotator.core.keys.model import KeyLimit, KeyTag, NewKeySpec
+from rotator.core.keys.model import KeyLimit, NewKeySpec
+from rotator.core.target import KeyTag
 from rotator.errors import OutcomeUnknownError, RejectedError, TransientError, UnauthorizedError
 from rotator.ports import CreatedKey, KeyIssuer
 from rotator.secret import Secret

@@ -224,6 +224,14 @@ def test_the_sdk_sets_replaces_and_filters_by_tags(sdk: OpenRouter) -> None:
             sdk.api_keys.create(name="x", tags=[{"key": name} for name in names])
 
 
+def test_a_required_tag_needs_a_value_and_ignores_case(sdk: OpenRouter, sandbox: Sandbox) -> None:
+    sandbox.account.required_tag_keys = {"team"}
+    assert sdk.api_keys.create(name="x", tags=[{"key": "Team", "value": "search"}]).data.tags
+    for tags in ([], [{"key": "team"}], [{"key": "stage", "value": "test"}]):
+        with pytest.raises(errors.BadRequestResponseError, match="tags"):
+            sdk.api_keys.create(name="x", tags=tags)
+
+
 def test_a_revoked_key_is_accepted_for_the_reported_propagation_time(
     sdk: OpenRouter, sandbox: Sandbox, clock: ManualClock
 ) -> None:

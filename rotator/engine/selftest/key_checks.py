@@ -11,8 +11,9 @@ from itertools import zip_longest
 
 from rotator.core.formatting import short_hash
 from rotator.core.keys.marker import MAX_KEY_NAME_CHARS, parse_marker
-from rotator.core.keys.model import KeyTag, NewKeySpec
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.selftest import AssumptionResult, SelftestCheck
+from rotator.core.target import KeyTag
 from rotator.engine.selftest.account_checks import PAGE_SIZE
 from rotator.engine.selftest.calls import InconclusiveError
 from rotator.engine.selftest.probe import JsonObject, ProbeResponse, parse_non_negative_number

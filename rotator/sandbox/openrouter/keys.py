@@ -106,6 +106,8 @@ class KeyEndpoints(AccountState):
             deviations, limit = self.deviations, self._stored_limit(request.limit)
             if request.creator_user_id is not None:
                 self._require_creator_support()
+            if self.required_tag_keys - {tag.key.lower() for tag in request.tags if tag.value}:
+                raise ApiError(400, "Missing required tags")  # The response is undocumented.
             plaintext = f"sk-or-v1-{self._random_bytes(32).hex()}"
             key = self._add_key(plaintext, self._stored_name(request.name), workspace)
             key.limit, key.limit_reset = limit, request.limit_reset

@@ -37,6 +37,8 @@ class AccountState:
         """
         self.max_lifetime: timedelta | None = None
         """Requests are rejected if their key expires later than this from now, or never expires."""
+        self.required_tag_keys: set[str] = set()
+        """The lowercase keys of the tags that every new key must have, with a value."""
         self.budgets: list[Budget] = []
         self.withheld: set[str] = set()
         """The path prefixes that management keys may not access, such as `/guardrails` or

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter.keys import is_key_hash
 from rotator.adapters.openrouter.probe import OpenRouterProbe
 from rotator.config import Config
 from rotator.core.selftest import SelftestOptions, SelftestReport
+from rotator.core.target import KeyTag
 from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, ProbeCallRunner
 from rotator.engine.selftest.run import SelftestObserver, run_selftest
 from rotator.engine.selftest.throwaway import MAX_LIMIT_DOLLARS, name_prefix
@@ -62,6 +63,13 @@ def parse_key_hash(text: str) -> str | None:
     return text.lower() if is_key_hash(text.lower()) else None
 
 
+def _select_tags(config: Config, workspace: str | None) -> tuple[KeyTag, ...]:
+    """Return the first `key.tags`, preferably of this workspace, which may require its own tags."""
+    keys = [target.key for target in config.targets] + [group.key for group in config.groups]
+    keys.sort(key=lambda key: key.workspace_id != workspace)
+    return next((key.tags for key in keys if key.tags), ())
+
+
 def run_account_selftest(
     account: Config | StandaloneAccess,
     request: SelftestRequest,
@@ -81,7 +89,9 @@ def run_account_selftest(
         CancelledError: the operator declined, and nothing was sent to OpenRouter.
         ConfigurationError, ServiceError: the management key cannot be read or cannot list keys.
     """
+    options = request.options
     if isinstance(account, Config):
+        options = replace(options, tags=_select_tags(account, request.workspace_id))
         settings, management_key = load_openrouter_access(account)
         writes_per_minute = account.openrouter.writes_per_minute
     else:
@@ -95,5 +105,5 @@ def run_account_selftest(
             raise CancelledError
         with catch_interrupts() as should_stop:
             calls = ProbeCallRunner(clock, should_stop, writes_per_minute)
-            report = run_selftest(probe, calls, run_id, request.options, observer)
+            report = run_selftest(probe, calls, run_id, options, observer)
     return SelftestResult(report, settings.base_url)

@@ -6,11 +6,11 @@ from dataclasses import replace
 from datetime import timedelta
 
 from rotator.core.keys.attachments import LISTABLE_KINDS, Attachment, AttachmentKind
-from rotator.core.keys.model import KeyTag, NewKeySpec
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
-from rotator.core.target import KeySettings
+from rotator.core.target import KeySettings, KeyTag
 from rotator.engine.observation.observe import observe
 from tests.support.engine.harness import PATH, POLICY, EngineHarness, target
 from tests.support.engine.invariants import FIELD

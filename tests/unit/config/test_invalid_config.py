@@ -565,3 +565,30 @@ def test_a_utf_8_byte_order_mark_is_skipped() -> None:
     assert any(
         "config.toml:1: instance: " in problem for problem in problems("\ufeffinstance = 5\n")
     )
+
+
+@pytest.mark.parametrize(
+    ("tags", "remedy"),
+    [
+        ('["team"]', "must be a table of quoted strings"),
+        ("{ team = 7 }", "must be a table of quoted strings"),
+        ('{ cost.center = "7" }', '{ "cost.center" = "4711" }'),
+        ('{ a = "", b = "", c = "", d = "", e = "", f = "" }', "at most 5 tags"),
+        ('{ team = "a", Team = "b" }', "differ in more than case"),
+        ('{ "" = "a" }', "names of 1 to 32 characters"),
+        ('{ "a:b" = "a" }', "names of 1 to 32 characters"),
+        (f'{{ {"a" * 33} = "a" }}', "names of 1 to 32 characters"),
+        (f'{{ team = "{"b" * 65}" }}', "values of at most 64"),
+        ('{ team = "R&D" }', "values of at most 64"),
+    ],
+)
+def test_tags_outside_the_limits_of_openrouter_are_rejected(tags: str, remedy: str) -> None:
+    (problem,) = problems(with_key(f"tags = {tags}"))
+    assert "key.tags" in problem
+    assert remedy in problem
+
+
+def test_tags_at_the_limits_of_openrouter_are_accepted() -> None:
+    tags = f'{"a" * 32} = "{"b" * 64}", "c -_./" = "d -_./:", e = "", f = "1", g = "2"'
+    parsed = [target.key.tags for target in load(with_key(f"tags = {{ {tags} }}")).targets]
+    assert [tag.value for tag in max(parsed, key=len)] == ["b" * 64, "d -_./:", None, "1", "2"]

@@ -6,7 +6,8 @@ import pytest
 
 from rotator.adapters.openrouter.attachments import uses_key_name
 from rotator.adapters.openrouter.keys import KeyParser
-from rotator.core.keys.model import KeyTag, find_lost_settings
+from rotator.core.keys.model import find_lost_settings
+from rotator.core.target import KeyTag
 
 KEY = {"hash": "a" * 64, "disabled": False}
 

@@ -182,6 +182,28 @@ def test_a_working_key_that_replaces_names_keeps_its_creator(user, monkeypatch):
 
 
 @pytest.mark.organization
+def test_a_new_target_gets_required_tags_from_the_key_that_it_replaces(user):
+    user.account.required_tag_keys = {"team"}
+    arguments = ("--name", "ci", "--push", "cat >/dev/null")
+    rejected = user.add(*arguments, code=1)
+    assert "create a key with them at OpenRouter, and name it with --replaces" in rejected
+    assert "key.tags" not in rejected, "the configuration does not have the target"
+    user.add(*arguments, "--replaces", user.hash(user.create_key("ci", tags=TAGS))[:12])
+    issued = user.stand.issued().values()
+    assert [key["tags"] for key in issued if key["name"].startswith("rotator/")] == [TAGS]
+
+
+@pytest.mark.organization
+def test_a_change_of_the_limit_keeps_the_configured_tags(user):
+    user.add(user.env, "--limit", "5/month")
+    text = user.config.read_text()
+    user.config.write_text(text.replace("{ limit", '{ tags = { team = "search" }, limit'))
+    user.add("--name", "billing", "--limit", "7/month")
+    user.run("rotate", "billing")
+    assert (application_key(user)["limit"], application_key(user)["tags"]) == (7, TAGS)
+
+
+@pytest.mark.organization
 def test_a_failed_lookup_does_not_count_as_the_removal_of_a_mirrored_budget(user):
     guardrail = user.account.add_guardrail(user.hash(user.key))
     user.account.add_policy("budget", synced_from=guardrail)

@@ -374,6 +374,28 @@ def test_unreadable_policies_and_rejected_tags_fail_only_if_keys_have_them(
     assert {"policy_assignment", "replacement_key"} <= checks_with(report, verdict)
 
 
+@pytest.mark.organization
+def test_required_tags_come_from_a_target_of_the_tested_workspace(stand: Stand) -> None:
+    account = stand.sandbox.account
+    account.required_tag_keys = {"team"}
+    result = stand.call("selftest", "--yes")
+    assert (result.exit_code, "`key.tags`" in result.output) == (1, True)
+    other = account.add_workspace("Other", "other")
+    targets = "".join(
+        f'[[target]]\nname = "{name}"\nsecret = "secret/{name}"\nkey = {{ {key} }}\n'
+        for name, key in {
+            "elsewhere": f'workspace_id = "{other}", tags = {{ team = "other" }}',
+            "untagged": "",
+            "here": 'tags = { team = "search" }',
+        }.items()
+    )
+    stand.write(more=targets)
+    assert stand.call("selftest", "--yes").exit_code == 0
+    assert {json.dumps(key["tags"]) for key in throwaway_keys(stand)} == {
+        '[{"key": "team", "value": "search"}]'
+    }
+
+
 def test_differences_that_a_rotation_tolerates_fail_no_check(stand: Stand) -> None:
     deviations = stand.sandbox.account.deviations
     deviations.limit_rounded_up_to_decimals = 9

@@ -13,7 +13,7 @@ from functools import cache
 import pytest
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import KeyTag
+from rotator.core.target import KeyTag
 from tests.support.engine.attachment_harness import ALL as LISTED
 from tests.support.engine.attachment_harness import (
     BUDGET,
