@@ -19,6 +19,7 @@ from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
 from tests.contract.key_issuer_contract import KeyIssuerBench, KeyIssuerContract
 from tests.support.clock import ManualClock
+from tests.support.scenarios.access import custom
 from tests.support.scenarios.delays import measured_profile
 
 WRITES = ("POST", "PATCH", "DELETE")
@@ -49,7 +50,11 @@ class SandboxBench:
         return Attachment(kind, account.add_list(LISTING_PATHS[kind], *hashes))
 
     def deny_permission(self, kind: AttachmentKind) -> None:
-        self.sandbox.account.withheld.add(LISTING_PATHS[kind].removesuffix("/assignments/keys"))
+        resource = {
+            AttachmentKind.PROVIDER_KEY: "BYOK provider keys",
+            AttachmentKind.LOG_DESTINATION: "Broadcast destinations",
+        }.get(kind, "Guardrails")
+        self.sandbox.account.access = custom(without=[resource])
 
     def delete_default_workspace(self) -> None:
         assert self.sandbox.account.default_workspace is not None

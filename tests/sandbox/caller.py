@@ -1,4 +1,4 @@
-"""A client that calls a simulated OpenRouter account directly, without HTTP."""
+"""Clients of a simulated OpenRouter account: `Caller` calls it directly, and `send` over HTTP."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
+import httpx
 import pytest
 
 from rotator.sandbox.openrouter import ApiError, OpenRouterAccount
@@ -46,3 +47,20 @@ def error_status(call: Callable[[], object]) -> int:
     with pytest.raises(ApiError) as caught:
         call()
     return caught.value.status
+
+
+def send(sandbox, method: str, path: str, **body: Any) -> httpx.Response:
+    """Send a request with the management key."""
+    return httpx.request(
+        method,
+        sandbox.openrouter_url + path,
+        headers={"Authorization": f"Bearer {sandbox.management_key}"},
+        json=None if method in {"GET", "DELETE"} else body,
+        trust_env=False,
+        verify=False,  # noqa: S501 - plain HTTP, and loading the trust store is slow
+    )
+
+
+def message(response: httpx.Response) -> str:
+    """Return the message of an error, or "" after a success."""
+    return response.json().get("error", {}).get("message", "")

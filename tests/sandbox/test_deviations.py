@@ -12,8 +12,9 @@ import pytest
 
 from rotator.sandbox.openrouter import ApiError, Deviations, key_hash
 from rotator.sandbox.server import Sandbox
-from tests.sandbox.caller import Caller, error_status
+from tests.sandbox.caller import Caller, error_status, message, send
 from tests.support.clock import ManualClock
+from tests.support.scenarios.access import custom
 
 Probe = Callable[[Caller, ManualClock], Any]
 """Observes one behavior of a new account."""
@@ -149,9 +150,9 @@ def propagation_is_announced(caller: Caller, _: ManualClock) -> bool:
     return "propagation_seconds" in response
 
 
-def read_only_change_of_unknown_key(caller: Caller, _: ManualClock) -> int:
-    caller.account.read_only = True
-    return error_status(lambda: caller.update({"hash": "0" * 64}, disabled=True))
+def policy_listing(caller: Caller, _: ManualClock) -> int:
+    query = {"workspace_id": caller.account.default_workspace}
+    return status(caller.account.list_policies, "budget", caller.management, query)
 
 
 def daily_usage_at_midnight(caller: Caller, clock: ManualClock) -> list[float]:
@@ -220,7 +221,7 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "name_punctuation_replaced": (True, created_key_probe("name", name="a/@+"), "a/@+", "a___"),
     "patch_clears_omitted_fields": (True, patched_limit(disabled=True), 5, None),
     "patch_ignores_null": (True, patched_limit(limit=None), None, 5),
-    "existence_checked_before_permission": (True, read_only_change_of_unknown_key, 403, 404),
+    "policies_forbidden": (True, policy_listing, 200, 403),
     "usage_reset_lag_seconds": (60, daily_usage_at_midnight, [0, 0], [3, 0]),
     "spending_lag_seconds": (40, usage_after_spending, [3, 3], [0, 3]),
     "raised_limit_lag_seconds": (
@@ -250,5 +251,30 @@ def test_errors_can_lack_their_code(sandbox: Sandbox) -> None:
     assert (response.status_code, list(response.json())) == (401, ["message"])
 
 
+# By switch: the access, whether it is a workspace's, a request, and a part of each response.
+ACCESS_CASES = {
+    "existence_checked_before_permission": (
+        "Read only", False, ("DELETE", f"/keys/{'0' * 64}"), "403", "404"
+    ),
+    "own_lookup_needs_no_grant": (custom(without=["Billing"]), False, ("GET", "/key"), "403", "200"),
+    "grant_checked_before_scope": (
+        custom(), True, ("GET", "/organization/members"), "scoped to", "does not have permission"
+    ),
+    "account_type_checked_before_grant": (custom(), False, ("POST", "/keys"), "403", "400"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("switch", ACCESS_CASES)
+@pytest.mark.parametrize("is_on", [False, True])
+def test_a_switch_changes_the_refusal_of_a_management_key(sandbox: Sandbox, switch, is_on) -> None:
+    account = sandbox.account
+    account.access, is_scoped, request, assumed, deviating = ACCESS_CASES[switch]
+    account.only_workspace = account.default_workspace if is_scoped else None
+    setattr(account.deviations, switch, is_on)
+    response = send(sandbox, *request, name="a key", creator_user_id="u")
+    assert (deviating if is_on else assumed) in f"HTTP {response.status_code} {message(response)}"
+
+
 def test_every_switch_is_tested() -> None:
-    assert {*CASES, "errors_without_code"} == {field.name for field in fields(Deviations)}
+    tested = {*CASES, *ACCESS_CASES, "errors_without_code"}
+    assert tested == {field.name for field in fields(Deviations)}

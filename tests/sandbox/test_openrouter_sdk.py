@@ -14,6 +14,7 @@ from rotator.sandbox.server import Sandbox
 from tests.sandbox.published import ValidatingClient
 from tests.sandbox.sdk import client, listed_keys
 from tests.support.clock import ManualClock
+from tests.support.scenarios.access import custom
 
 # The SDK warns about deprecated fields when it parses a response that contains them.
 pytestmark = pytest.mark.filterwarnings("ignore:.*DEPRECATED:DeprecationWarning")
@@ -133,8 +134,8 @@ def test_the_sdk_moves_keys_between_guardrails(sdk: OpenRouter, sandbox: Sandbox
     assert listed is not None
     assert {guardrail.id for guardrail in listed.result.data} == {strict, loose}
     assert sdk.guardrails.bulk_unassign_keys(id=strict, key_hashes=keys).unassigned_count == 1
-    sandbox.account.withheld.add("/guardrails")
-    with pytest.raises(errors.ForbiddenResponseError, match="no permission"):
+    sandbox.account.access = custom(without=["Guardrails"])
+    with pytest.raises(errors.ForbiddenResponseError, match="does not have permission"):
         sdk.guardrails.list_key_assignments()
 
 
@@ -157,8 +158,8 @@ def test_the_sdk_reads_and_changes_allowlists(sdk: OpenRouter, sandbox: Sandbox)
     for refused in ([], [first, second], ["0" * 64], [second] * 101):
         with pytest.raises(errors.BadRequestResponseError):
             sdk.byok.update(id=provider_key, allowed_api_key_hashes=refused)
-    account.withheld.add("/byok")
-    with pytest.raises(errors.OpenRouterError, match="no permission"):
+    account.access = custom(without=["BYOK provider keys"])
+    with pytest.raises(errors.OpenRouterError, match="does not have permission"):
         sdk.byok.list()
 
 

@@ -8,9 +8,9 @@ import pytest
 from openrouter import OpenRouter, errors
 from openrouter.components import GuardrailPolicyAssignmentState
 
-from rotator.sandbox.openrouter import POLICY_ASSIGNMENTS
 from rotator.sandbox.server import Sandbox
 from tests.sandbox.caller import error_status
+from tests.support.scenarios.access import custom
 
 
 class Subject:
@@ -173,13 +173,18 @@ def test_an_organization_without_policies_gets_404(
         sdk.guardrail_policies.list_budget_policies(workspace_id=key.workspace)
 
 
-@pytest.mark.parametrize(
-    ("setting", "value"), [("read_only", True), ("withheld", {POLICY_ASSIGNMENTS})]
-)
+def test_a_workspaces_key_sees_rate_limit_policies(sandbox: Sandbox, key: Subject) -> None:
+    sandbox.account.rate_limit_policies_available = True
+    policy = sandbox.account.add_policy("rate_limit", key.hash)
+    sandbox.account.only_workspace = key.workspace
+    assert key.read(policy_type="rate_limit").policy_ids == [policy]
+
+
+@pytest.mark.parametrize("access", ["Read only", custom(read_only=["Guardrails"])])
 def test_reading_an_assignment_needs_write_access(
-    sdk: OpenRouter, sandbox: Sandbox, key: Subject, setting: str, value: object
+    sdk: OpenRouter, sandbox: Sandbox, key: Subject, access: object
 ) -> None:
-    setattr(sandbox.account, setting, value)
+    sandbox.account.access = access
     assert sdk.guardrail_policies.list_budget_policies(workspace_id=key.workspace).result.data == []
     with pytest.raises(errors.ForbiddenResponseError):
         key.read()

@@ -16,7 +16,7 @@ from rotator.sandbox.openrouter.errors import ApiError
 from rotator.sandbox.openrouter.keys import PAGE_SIZE
 from rotator.sandbox.openrouter.policies import POLICY_ASSIGNMENTS
 from rotator.sandbox.openrouter.rate_limits import PREFIX
-from rotator.sandbox.openrouter.records import Budget, key_hash
+from rotator.sandbox.openrouter.records import Budget, Resource, key_hash
 
 __all__ = [
     "ALLOWLIST_FIELDS",
@@ -27,6 +27,7 @@ __all__ = [
     "Budget",
     "Deviations",
     "OpenRouterAccount",
+    "Resource",
     "key_hash",
     "openrouter_app",
 ]

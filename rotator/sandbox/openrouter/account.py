@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable
 from datetime import datetime
 
+from rotator.sandbox.openrouter.access import AccessControl
 from rotator.sandbox.openrouter.activity import ActivityEndpoints
 from rotator.sandbox.openrouter.allowlists import AllowlistEndpoints
 from rotator.sandbox.openrouter.guardrails import GuardrailEndpoints
@@ -17,6 +18,7 @@ from rotator.sandbox.openrouter.workspaces import WorkspaceEndpoints
 
 
 class OpenRouterAccount(
+    AccessControl,
     KeyEndpoints,
     SpendingEndpoints,
     ActivityEndpoints,

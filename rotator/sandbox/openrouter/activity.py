@@ -24,7 +24,6 @@ class ActivityEndpoints(AccountState):
         with self._lock:
             if not self._authenticate(authorization).management:
                 raise ApiError(403, "Only management keys can perform this operation")
-            self._require_permission(authorization, "/activity")
             request = parse(ActivityQuery, query)
             days = self._select_days(request.date)
             totals = defaultdict[tuple[date, str], ModelUsage](ModelUsage)

@@ -94,7 +94,7 @@ class AllowlistEndpoints(AccountState):
     ) -> dict[str, Any]:
         """GET /byok or /observability/destinations: return one page of a workspace's resources."""
         with self._lock:
-            self._require_permission(authorization, path)
+            self._require_management(authorization)
             page = parse(Listing, query)
             workspace = self._resolve_workspace(page.workspace_id, missing=404)
             owners = (
@@ -107,7 +107,7 @@ class AllowlistEndpoints(AccountState):
     def get_list(self, path: str, authorization: str | None, resource_id: str) -> dict[str, Any]:
         """GET /byok/{id} or /observability/destinations/{id}: return one resource."""
         with self._lock:
-            self._require_permission(authorization, path)
+            self._require_management(authorization)
             row = self._lists.get(path, {}).get(resource_id)
             if row is None or not self._is_in_scope(row["workspace_id"] or self.only_workspace):
                 raise ApiError(404, "Resource not found")

@@ -46,6 +46,20 @@ class Deviations:
     key_lookup_refuses_management_keys: bool = False
     """Management keys get 401."""
 
+    # The grant Billing also covers a Custom management key's lookup of itself.
+    own_lookup_needs_no_grant: bool = False
+    """`GET /key` accepts every management key."""
+
+    # A key's scope is checked first, then its grants, and then the request.
+    grant_checked_before_scope: bool = False
+    """On an account's route, a workspace's Custom key gets the message for a missing grant."""
+    account_type_checked_before_grant: bool = False
+    """A personal account's Custom key gets 400 instead of 403 for a creator."""
+
+    # An account without guardrail policies gets 404 for them.
+    policies_forbidden: bool = False
+    """The routes of policies return 403, whatever the management key's grants."""
+
     # `GET /key` shows whether the account is an organization.
     organization_id_missing: bool = False
     """The response omits the field."""
@@ -56,7 +70,7 @@ class Deviations:
     creator_ignored: bool = False
     """POST succeeds, but the key has no creator."""
     creator_hidden: bool = False
-    """The management API shows null for every creator. `GET /key` still shows the creator."""
+    """The management API shows null for every creator, whatever the grants. `GET /key` does not."""
 
     # A disable or delete takes effect within `propagation_seconds`, and an enable immediately.
     unreported_propagation_seconds: float = 0

@@ -43,7 +43,7 @@ class GuardrailEndpoints(AccountState):
     ) -> dict[str, Any]:
         """GET /guardrails: return one page of a workspace's guardrails."""
         with self._lock:
-            self._require_permission(authorization, "/guardrails")
+            self._require_management(authorization)
             page = parse(Listing, query)
             workspace = self._resolve_workspace(page.workspace_id, missing=404)
             rows = [row for row in self._guardrails.values() if row["workspace_id"] == workspace]
@@ -59,7 +59,7 @@ class GuardrailEndpoints(AccountState):
             arguments: the guardrail's ID if the path has one, followed by the query parameters.
         """
         with self._lock:
-            self._require_permission(authorization, "/guardrails")
+            self._require_management(authorization)
             *guardrail_ids, query = arguments
             page = parse(Listing, query)
             if guardrail_ids:
@@ -121,7 +121,7 @@ class GuardrailEndpoints(AccountState):
 
         For a workspace-scoped management key, an unknown hash is an error instead of being skipped.
         """
-        self._require_permission(authorization, "/guardrails")
+        self._require_management(authorization)
         self._require_guardrail(guardrail_id)
         hashes = parse(Assignment, body).key_hashes
         known = self._existing_hashes(hashes)

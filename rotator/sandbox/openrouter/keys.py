@@ -9,7 +9,7 @@ from decimal import ROUND_CEILING, Decimal
 from typing import Any
 
 from rotator.sandbox.openrouter.errors import ApiError
-from rotator.sandbox.openrouter.records import Key
+from rotator.sandbox.openrouter.records import Key, Resource
 from rotator.sandbox.openrouter.requests import KeyChange, KeyListing, NewKey, parse
 from rotator.sandbox.openrouter.state import AccountState
 from rotator.sandbox.openrouter.windows import render_time
@@ -96,7 +96,7 @@ class KeyEndpoints(AccountState):
         No other response contains the plaintext.
         """
         with self._lock:
-            self._require_management(authorization, writes=True)
+            self._require_management(authorization)
             request, now = parse(NewKey, body), self.now()
             expires_at = request.expires_at and datetime.fromisoformat(request.expires_at)
             if expires_at and expires_at <= now:
@@ -137,7 +137,8 @@ class KeyEndpoints(AccountState):
         A key that moves to another workspace loses its guardrail and its policies.
         """
         with self._lock:
-            key = self._writable_key(authorization, hash_)
+            self._require_management(authorization)
+            key = self._key(hash_)
             changes, was_disabled = self._patch_values(parse(KeyChange, body)), key.disabled
             if changes.get("workspace_id", key.workspace_id) != key.workspace_id:
                 self._leave_workspace(key)
@@ -156,7 +157,8 @@ class KeyEndpoints(AccountState):
     def delete_key(self, authorization: str | None, hash_: str) -> dict[str, Any]:
         """DELETE /keys/{hash}: delete a key permanently. Repeating the request returns 404."""
         with self._lock:
-            self._delete(self._writable_key(authorization, hash_))
+            self._require_management(authorization)
+            self._delete(self._key(hash_))
             return {"deleted": True, **self._announce_propagation()}
 
     def _announce_propagation(self) -> dict[str, float]:
@@ -172,14 +174,6 @@ class KeyEndpoints(AccountState):
             raise ApiError(400, "creator_user_id is only valid for organization-owned keys")
         if self.deviations.creator_refused:
             raise ApiError(400, "creator_user_id is not a member of this workspace")
-
-    def _writable_key(self, authorization: str | None, hash_: str) -> Key:
-        """Return a key after checking that the caller may change it."""
-        if self.deviations.existence_checked_before_permission:
-            self._require_management(authorization)
-            self._key(hash_)
-        self._require_management(authorization, writes=True)
-        return self._key(hash_)
 
     def _patch_values(self, request: KeyChange) -> dict[str, Any]:
         """Return the values that a PATCH stores, by attribute of the key.
@@ -261,6 +255,7 @@ class KeyEndpoints(AccountState):
             fields["last_used_at"] = render_time(max(reported, default=key.last_used_at))
         if deviations.last_used_at_missing:
             del fields["last_used_at"]
-        if deviations.creator_hidden:
+        sees_creators = self.organization_id is None or self._is_granted(Resource.MEMBERS)
+        if deviations.creator_hidden or not sees_creators:
             fields["creator_user_id"] = None
         return fields | self.unknown_key_fields | key.unknown_settings

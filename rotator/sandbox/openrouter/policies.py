@@ -99,7 +99,7 @@ class PolicyEndpoints(AccountState):
     ) -> dict[str, Any]:
         """GET a path in `POLICY_PATHS`: return a workspace's policies, paginated on request."""
         with self._lock:
-            self._require_policy_access(authorization, POLICY_PATHS[policy_type])
+            self._require_policy_access(authorization)
             page = parse(Listing, query)
             workspace = self._policy_workspace(page.workspace_id, policy_type)
             policies = self._workspace_policies(workspace, policy_type)
@@ -116,7 +116,7 @@ class PolicyEndpoints(AccountState):
     ) -> dict[str, Any]:
         """Return one policy, with the hashes of its assigned, opted-out and overridden keys."""
         with self._lock:
-            self._require_policy_access(authorization, POLICY_PATHS[policy_type])
+            self._require_policy_access(authorization)
             workspace = self._policy_workspace(parse(Listing, query).workspace_id, policy_type)
             policy = self._policy(policy_id, workspace, policy_type)
             overridden = [
@@ -135,12 +135,12 @@ class PolicyEndpoints(AccountState):
     def get_policy_assignment(
         self, authorization: str | None, hash_: str, query: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """GET /guardrails/policies/assignments/api-keys/{hash}. This read requires write access.
+        """GET /guardrails/policies/assignments/api-keys/{hash}.
 
         Returns the ids of the key's assigned and inherited policies, and whether it opted out.
         """
         with self._lock:
-            self._require_policy_access(authorization, POLICY_ASSIGNMENTS, writes=True)
+            self._require_policy_access(authorization)
             request = parse(PolicyQuery, query)
             key = self._assignment_key(hash_, request)
             return {"data": self._policy_state(key, request.policy_type)}
@@ -153,7 +153,7 @@ class PolicyEndpoints(AccountState):
         This is a compare-and-set: it returns 409 unless `expected_assignment` is the current state.
         """
         with self._lock:
-            self._require_policy_access(authorization, POLICY_ASSIGNMENTS, writes=True)
+            self._require_policy_access(authorization)
             request = parse(PolicyChange, body)
             key = self._assignment_key(hash_, request)
             policy = self._policy(request.policy_id, key.workspace_id, request.policy_type)
@@ -166,24 +166,18 @@ class PolicyEndpoints(AccountState):
                 policy.assigned.discard(hash_)
             return {"data": self._policy_state(key, policy.type) != before}
 
-    def _require_policy_access(
-        self, authorization: str | None, path: str, *, writes: bool = False
-    ) -> None:
-        """Raise unless the caller may read `path`, or with `writes` change it.
-
-        An account without guardrail policies gets a 404.
-        """
-        self._require_permission(authorization, path)
+    def _require_policy_access(self, authorization: str | None) -> None:
+        """Raise unless the caller has a management key, and the account has guardrail policies."""
+        self._require_management(authorization)
+        if self.deviations.policies_forbidden:
+            raise ApiError(403, "Guardrail policies are not available to this account")
         if not self.policies_available:
             raise ApiError(404, "Resource not found")
-        self._require_management(authorization, writes=writes)
 
     def _policy_workspace(self, workspace_id: uuid.UUID | None, policy_type: PolicyType) -> str:
         """Return the workspace ID of a policy request, after checking access to the policy type."""
-        if policy_type == "rate_limit" and (
-            self.only_workspace is not None or not self.rate_limit_policies_available
-        ):
-            raise ApiError(403, "Rate limit policies are not available to this management key")
+        if policy_type == "rate_limit" and not self.rate_limit_policies_available:
+            raise ApiError(403, "Rate limit policies are not available to this account")
         if workspace_id is None and self.only_workspace is None:
             raise ApiError(400, "workspace_id is required for an organization management key")
         return self._resolve_workspace(workspace_id, missing=404)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import date, datetime
+from enum import StrEnum
 from typing import Any, Literal
 
 from rotator.sandbox.openrouter.windows import Reset, render_time, window_end, window_start
@@ -23,6 +25,26 @@ BudgetScope = Literal[
 DEFAULT_MODEL = "sandbox/echo"
 
 _MODEL_AUTHORS = ("anthropic", "google", "openai", "other", "xai")
+
+
+class Resource(StrEnum):
+    """What a Custom key has a grant for, by its name in the console."""
+
+    KEYS = "API keys"
+    BILLING = "Billing"
+    BUDGETS = "Budgets"
+    WORKSPACES = "Workspaces"
+    GUARDRAILS = "Guardrails"
+    BYOK = "BYOK provider keys"
+    DESTINATIONS = "Broadcast destinations"
+    ACTIVITY = "Activity"
+    ANALYTICS = "Analytics"
+    MEMBERS = "Organization members"
+
+
+type Access = Literal["Read only", "Read/write"] | Mapping[Resource, Grant]
+"""An access level. The level Custom is the mapping of its grants."""
+type Grant = Literal["Read Only", "Read & Write"]
 
 
 def key_hash(plaintext: str) -> str:

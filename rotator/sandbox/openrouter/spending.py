@@ -71,7 +71,6 @@ class SpendingEndpoints(AccountState):
         with self._lock:
             if not self._authenticate(authorization).management:
                 raise ApiError(403, "Only management keys can fetch credits for an account")
-            self._require_scope(None)
             bought = 0.0 if self.deviations.billed_by_invoice else self.total_credits
             return {"data": {"total_credits": bought, "total_usage": self._total_usage()}}
 

@@ -14,7 +14,15 @@ from typing import Any
 
 from rotator.sandbox.openrouter.deviations import Deviations
 from rotator.sandbox.openrouter.errors import USER, ApiError
-from rotator.sandbox.openrouter.records import Budget, Key, Policy, PolicyType, key_hash
+from rotator.sandbox.openrouter.records import (
+    Access,
+    Budget,
+    Key,
+    Policy,
+    PolicyType,
+    Resource,
+    key_hash,
+)
 
 
 class AccountState:
@@ -40,14 +48,10 @@ class AccountState:
         self.required_tag_keys: set[str] = set()
         """The lowercase keys of the tags that every new key must have, with a value."""
         self.budgets: list[Budget] = []
-        self.withheld: set[str] = set()
-        """The path prefixes that management keys may not access, such as `/guardrails` or
-        `/byok`.
-        """
+        self.access: Access = "Read/write"
+        """What management keys may do over HTTP. A direct call of a method needs no grant."""
         self.only_workspace: str | None = None
         """The workspace to which management keys are scoped; None for the whole organization."""
-        self.read_only = False
-        """Whether management keys are read-only."""
         self.total_credits = 1000.0
         """The credits that the account has bought, in USD."""
         self.completion_cost = 0.000_01
@@ -175,28 +179,31 @@ class AccountState:
             return self._authenticate(authorization).management
         return False
 
-    def _require_management(self, authorization: str | None, *, writes: bool = False) -> None:
-        """Raise a 401 without a management key, or a 403 for `writes` with a read-only one."""
+    def _require_management(self, authorization: str | None) -> None:
+        """Raise a 401 without a management key."""
         if not self._authenticate(authorization).management:
             # Seen live: dAAAb/canfly-ai, OPENROUTER-MANAGEMENT-API.md at ba030cfb.
             raise ApiError(401, "Invalid management key")
-        if writes and self.read_only:
-            raise ApiError(403, "This management key may only read")
+
+    def _is_granted(self, resource: Resource, *, writes: bool = False) -> bool:
+        """Return whether the access level, or a Custom key's grant, covers a read or a write."""
+        if isinstance(self.access, str):
+            return self.access == "Read/write" or not writes
+        # The console does not offer these grants in every scope.
+        if resource in {Resource.BILLING, Resource.MEMBERS} and self.only_workspace is not None:
+            return False
+        if resource is Resource.MEMBERS and self.organization_id is None:
+            return False
+        return self.access.get(resource) == "Read & Write" if writes else resource in self.access
 
     def _is_in_scope(self, workspace: str | None) -> bool:
         """Return whether the management key's scope includes a workspace."""
         return self.only_workspace in {None, workspace}
 
-    def _require_scope(self, workspace: str | None) -> None:
-        """Raise a 403 if a workspace is out of scope. None stands for account-wide resources."""
+    def _require_scope(self, workspace: str) -> None:
+        """Raise a 403 if a workspace is out of scope."""
         if not self._is_in_scope(workspace):
-            raise ApiError(403, "This management key has no access to that")
-
-    def _require_permission(self, authorization: str | None, path: str) -> None:
-        """Raise unless the caller has a management key with permission for the path."""
-        self._require_management(authorization)
-        if path.startswith(tuple(self.withheld)):
-            raise ApiError(403, f"This management key has no permission for {path}")
+            raise ApiError(403, "Management key is scoped to a different workspace")
 
     def _resolve_workspace(self, workspace_id: uuid.UUID | None, *, missing: int) -> str:
         """Return the ID of the request's workspace, or of the default if the request names none.

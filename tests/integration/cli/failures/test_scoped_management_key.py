@@ -65,7 +65,7 @@ def test_keys_lists_only_the_visible_workspace(stand: Stand, key_in_other_worksp
 
 def test_check_reports_a_read_only_management_key(stand: Stand) -> None:
     stand.call("run", "--once")
-    stand.sandbox.account.read_only = True
+    stand.sandbox.account.access = "Read only"
     result = stand.call("check")
     assert result.exit_code == 3, result.output
     assert "it has no permission to change keys" in result.output

@@ -6,6 +6,7 @@ import pytest
 
 from rotator.sandbox.server import Sandbox
 from tests.integration.cli.init.newcomer import Newcomer
+from tests.support.scenarios.access import custom
 from tests.support.stand import ORGANIZATION_ID
 
 pytestmark = pytest.mark.slow
@@ -14,10 +15,10 @@ WARNING = "Routine rotations will fail, because the management key may not read 
 CASES = pytest.mark.parametrize(
     ("organization", "withheld", "warns"),
     [
-        (None, {"/guardrails"}, True),
-        (ORGANIZATION_ID, {"/guardrails/policies"}, True),
-        (None, {"/guardrails/policies"}, False),
-        (ORGANIZATION_ID, {"/byok"}, False),
+        (None, "Guardrails", True),
+        (ORGANIZATION_ID, "policies", True),
+        (None, "policies", False),
+        (ORGANIZATION_ID, "BYOK provider keys", False),
     ],
 )
 
@@ -25,7 +26,10 @@ CASES = pytest.mark.parametrize(
 @pytest.fixture
 def newcomer(tmp_path, organization, withheld):
     with Sandbox(seed=7, organization_id=organization) as sandbox:
-        sandbox.account.withheld = withheld
+        if withheld == "policies":
+            sandbox.account.deviations.policies_forbidden = True
+        else:
+            sandbox.account.access = custom(without=[withheld])
         newcomer = Newcomer(tmp_path, sandbox)
         newcomer.environment |= {"XDG_DATA_HOME": None, "XDG_CONFIG_HOME": None}
         yield newcomer

@@ -8,6 +8,7 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import ALLOWLIST_FIELDS
+from tests.support.scenarios.access import custom
 from tests.support.stand import Stand
 
 
@@ -34,7 +35,7 @@ def test_status_shows_attachments_and_check_reports_a_full_allowlist(stand: Stan
     output = " ".join(stand.call("check").output.split())
     assert f"{full} is full" in output
     assert "workspace Research logs input and output of selected keys only" in output
-    account.withheld.update(ALLOWLIST_FIELDS)
+    account.access = custom(without=["BYOK provider keys", "Broadcast destinations"])
     for command in ("check", "status"):
         assert "lacks a permission" in " ".join(stand.call(command).output.split())
 
@@ -61,7 +62,7 @@ def test_plan_shows_the_next_keys_attachments_and_those_it_cannot_look_up(stand:
         }
         stand.call("rotate", "app")
 
-    account.withheld.add("/byok")
+    account.access = custom(without=["BYOK provider keys"])
     document = stand.document("plan")
     assert "lacks a permission" in document["attached_error"]
     assert document["targets"][1]["next_has"] == attachments, (

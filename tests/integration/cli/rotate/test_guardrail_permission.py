@@ -7,6 +7,7 @@ import re
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.scenarios.access import custom
 from tests.support.scenarios.policies import adopt, output
 
 pytestmark = pytest.mark.slow
@@ -21,9 +22,19 @@ key.limit = 5.0
 OPT_OUT
 plan.pro.limit = 50.0
 """
+
+
+def forbid_guardrails(account):
+    account.access = custom(without=["Guardrails"])
+
+
+def forbid_policies(account):
+    account.deviations.policies_forbidden = True
+
+
 FORBIDDEN = [
-    pytest.param("/guardrails", id="guardrails"),
-    pytest.param("/guardrails/policies", id="policies", marks=pytest.mark.organization),
+    pytest.param(forbid_guardrails, id="guardrails"),
+    pytest.param(forbid_policies, id="policies", marks=pytest.mark.organization),
 ]
 
 
@@ -32,10 +43,10 @@ def opt_out(stand):
     stand.path.write_text(f"{stand.path.read_text()}{NONE}\n")
 
 
-@pytest.mark.parametrize("route", FORBIDDEN)
-def test_each_command_names_the_permission_once_until_the_opt_out(stand, route):
+@pytest.mark.parametrize("forbid", FORBIDDEN)
+def test_each_command_names_the_permission_once_until_the_opt_out(stand, forbid):
     old = adopt(stand)
-    stand.sandbox.account.withheld.add(route)
+    forbid(stand.sandbox.account)
     commands = {("check",): 1, ("plan",): 0, ("rotate", "app", "--dry-run"): 0}
     for command, code in commands.items():
         printed = output(stand, *command, code=code)
@@ -55,7 +66,7 @@ def test_each_command_names_the_permission_once_until_the_opt_out(stand, route):
 
 def test_the_advice_can_be_followed_with_an_inline_key_table(stand):
     adopt(stand)
-    stand.sandbox.account.withheld.add("/guardrails")
+    stand.sandbox.account.access = custom(without=["Guardrails"])
     config = stand.path.read_text()
     stand.path.write_text(f"{config}key = {{ limit = 50 }}\n")
     advice = re.search(r"add `([^`]+)` inside", output(stand, "rotate", "app", code=1))
@@ -63,20 +74,20 @@ def test_the_advice_can_be_followed_with_an_inline_key_table(stand):
     output(stand, "rotate", "app")
 
 
-@pytest.mark.parametrize("route", FORBIDDEN)
-def test_check_names_the_targets_and_groups_that_wait_in_an_account_without_keys(stand, route):
+@pytest.mark.parametrize("forbid", FORBIDDEN)
+def test_check_names_the_targets_and_groups_that_wait_in_an_account_without_keys(stand, forbid):
     stand.write(["shop", "stated"], more=GROUP.replace("OPT_OUT", ""))
     opt_out(stand)
     stand.sandbox.vault.write("customers", {})
     assert "may not read" not in stand.call("check").output
-    stand.sandbox.account.withheld.add(route)
+    forbid(stand.sandbox.account)
     assert "routine rotations of shop, customers/* fail" in output(stand, "check", code=1)
 
 
 def test_status_announces_the_failure_before_a_rotation_is_due(stand):
     adopt(stand)
     output(stand, "run", "--once")
-    stand.sandbox.account.withheld = {"/guardrails", "/byok"}
+    stand.sandbox.account.access = custom(without=["Guardrails", "BYOK provider keys"])
     printed = output(stand, "status")
     assert "Routine rotations will fail" in printed
     assert "may not inherit allowlist entries" in printed
@@ -85,7 +96,7 @@ def test_status_announces_the_failure_before_a_rotation_is_due(stand):
 def test_check_fails_once_for_a_key_that_is_known_to_be_restricted(stand):
     stand.sandbox.account.add_guardrail(adopt(stand))
     output(stand, "rotate", "app")
-    stand.sandbox.account.withheld.add("/guardrails")
+    stand.sandbox.account.access = custom(without=["Guardrails"])
     assert output(stand, "check", code=1).count("routine rotations") == 1
     opt_out(stand)
     assert "is only for keys that have neither" in output(stand, "check", code=1)
@@ -105,7 +116,7 @@ def test_an_organization_waits_if_only_a_keys_own_policies_are_forbidden(stand):
 
 def test_a_groups_opt_out_covers_its_customers_on_a_plan(stand):
     stand.write([], more=GROUP.replace("OPT_OUT", ""))
-    stand.sandbox.account.withheld.add("/guardrails")
+    stand.sandbox.account.access = custom(without=["Guardrails"])
     output(stand, "customer", "add", "acme", "--plan", "pro")
     assert NONE in output(stand, "rotate", "customers/acme", code=1)
     assert len(stand.issued()) == 1

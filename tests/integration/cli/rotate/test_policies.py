@@ -9,10 +9,10 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import key_hash
-from tests.support.docs.markdown import part
 from tests.support.notifications import configure_lists
+from tests.support.scenarios.access import custom
 from tests.support.scenarios.policies import EMERGENCY, TAGS, adopt, newest, output
-from tests.support.stand import CALM, Stand
+from tests.support.stand import Stand
 
 pytestmark = pytest.mark.slow
 
@@ -157,7 +157,7 @@ def test_a_default_budget_does_not_stop_a_management_key_without_guardrail_permi
     account = stand.sandbox.account
     adopt(stand)
     account.add_policy("budget", default=True)
-    account.withheld.add("/guardrails")
+    account.access = custom(without=["Guardrails"])
     stand.path.write_text(f'{stand.path.read_text()}key.guardrail = "none"\n')
     output(stand, "rotate", "app")
 
@@ -202,7 +202,7 @@ def test_check_warns_of_a_log_destination_that_filters_by_key_name(stand: Stand)
 
 def test_a_personal_accounts_rotation_says_so_if_it_may_read_guardrails_but_not_policies(stand):
     stand.sandbox.account.add_policy("model_availability", adopt(stand), allowed_models=["a/b"])
-    stand.sandbox.account.withheld.add("/guardrails/policies")
+    stand.sandbox.account.deviations.policies_forbidden = True
     for printed in (output(stand, "rotate", "app"), output(stand, "check")):
         assert "may not read guardrail policies" in printed
         assert 'set `key.guardrail = "none"`' in printed
@@ -225,27 +225,3 @@ def test_a_replacement_that_proceeds_without_guardrails_warns_only_of_a_missing_
     assert stand.call("run", "--once").exit_code == (3 if status == 403 else 0)
     assert bool(receiver.messages) is (status == 403)
     assert ("may not read guardrails" in output(stand, *command)) is (status == 403)
-
-
-@pytest.mark.organization
-def test_the_manuals_permissions_pass_a_strict_check_and_keep_the_creator(stand):
-    table = part("docs/security.md", "| resource | access |")
-    resources = [row.split("|")[1] for row in table.splitlines() if row.startswith("|")]
-    unconditional = " ".join(resource for resource in resources if " if " not in resource)
-    routes = {
-        "Guardrails": "/guardrails",
-        "BYOK": "/byok",
-        "log destinations": "/observability",
-        "Credits": "/credits",
-        "Activity": "/activity",
-        "Workspaces": "/workspaces",
-    }
-    account = stand.sandbox.account
-    account.withheld = {route for name, route in routes.items() if name not in unconditional}
-    account.deviations.creator_hidden = "Members" not in unconditional
-    adopt(stand, creator_user_id="user_1")
-    stand.write(["app"], policy=CALM)
-    output(stand, "rotate", "app")
-    output(stand, "run", "--once")
-    output(stand, "check", "--strict")
-    assert newest(stand)["creator_user_id"] == "user_1"

@@ -15,6 +15,7 @@ from rotator.daemon.jobs import JobSet
 from rotator.daemon.notifications import NotificationLoop
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.daemon.harness import running, wait_until_resynced
+from tests.support.scenarios.access import custom
 from tests.support.scenarios.unmanaged import make_key
 from tests.support.stand import Stand, eventually
 
@@ -269,12 +270,12 @@ def spend_on_a_deleted_key(stand: Stand, amount: float) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("withheld", [set(), {"/activity"}], ids=["activity", "no activity"])
+@pytest.mark.parametrize("withheld", [[], ["Activity"]], ids=["activity", "no activity"])
 def test_spending_that_no_listing_shows_is_forecast_across_a_purchase(
     stand: Stand, sent, withheld
 ) -> None:
     stand.write((), more=NOTIFY)
-    stand.sandbox.account.withheld |= withheld
+    stand.sandbox.account.access = custom(without=withheld)
     run(stand)
     stand.sandbox.account.total_credits += 50
     requests = stand.sandbox.faults.add(Fault(kind=FaultKind.LATENCY, path="*/activity", seconds=0))
@@ -292,7 +293,7 @@ def test_the_credits_are_forecast_on_the_first_day(stand: Stand, sent, process) 
     stand.times.shift -= timedelta(days=14)
     for _ in range(14):
         if process == "no activity":
-            stand.sandbox.account.withheld.add("/activity")
+            stand.sandbox.account.access = custom(without=["Activity"])
             spend(stand, stand.make_key(), 50)
         else:
             spend_on_a_deleted_key(stand, 50)

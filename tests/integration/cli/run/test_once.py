@@ -222,9 +222,9 @@ def test_a_run_during_a_backoff_dates_the_failure_and_names_the_retry(stand, has
     if has_key:
         stand.call("run", "--once")
         stand.write(policy=DUE)
-    stand.sandbox.account.read_only = True
+    stand.sandbox.account.access = "Read only"
     eventually(lambda: stand.call("run", "--once").exit_code == 1, "the rotation fails")
-    stand.sandbox.account.read_only = False
+    stand.sandbox.account.access = "Read/write"
     result = stand.call("run", "--once")
     assert result.exit_code == 1
     assert result.stdout.startswith("billing-api: nothing done; failing since")
@@ -234,7 +234,7 @@ def test_a_run_during_a_backoff_dates_the_failure_and_names_the_retry(stand, has
 
 def test_a_run_suggests_no_rotation_if_none_waits_for_the_backoff(stand):
     stand.call("run", "--once")
-    stand.sandbox.account.read_only = True
+    stand.sandbox.account.access = "Read only"
     stand.call("rotate", "billing-api")
     output = stand.call("run", "--once").stdout
     assert "does not retry a failed command" in output
@@ -246,13 +246,13 @@ def test_the_replacement_of_a_customer_s_deleted_key_is_called_retried(stand):
     key = make_key(stand, 1, limit=20)
     import_rows(stand, f"acme,{key},,active,")
     stand.sandbox.account.set_deleted(hash_of(key))
-    stand.sandbox.account.read_only = True
+    stand.sandbox.account.access = "Read only"
     stand.call("run", "--once")
     assert "Next retry" in " ".join(stand.call("status", "customers/acme").stdout.split())
 
 
 def test_a_run_suggests_no_retry_that_a_hold_prevents(stand, monkeypatch):
-    stand.sandbox.account.read_only = True
+    stand.sandbox.account.access = "Read only"
     assert "since" not in stand.call("run", "--once").stdout, "this failure is new"
     stand.call("hold", "billing-api", "--why", "migration")
     shift_system_clock(timedelta(minutes=2), monkeypatch.setattr)

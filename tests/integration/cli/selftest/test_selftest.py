@@ -414,7 +414,7 @@ def test_differences_that_a_rotation_tolerates_fail_no_check(stand: Stand) -> No
 
 @pytest.mark.parametrize("existence_first", [False, True])
 def test_a_read_only_key_fails_and_shows_whether_check_would_notice(stand: Stand, existence_first):
-    stand.sandbox.account.read_only = True
+    stand.sandbox.account.access = "Read only"
     stand.sandbox.account.deviations.existence_checked_before_permission = existence_first
     report = selftest(stand, code=1)
     assert checks_with(report, "fail") - {"permission_probe"} == {"create_key"}
