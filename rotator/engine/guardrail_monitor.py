@@ -15,6 +15,7 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.monitoring.account_problems import AccountReport
 from rotator.core.spending.guardrail_budgets import (
     ApplicationSpending,
+    digest_lookup_basis,
     report_guardrail_budget,
     select_budget_policy,
 )
@@ -23,6 +24,7 @@ from rotator.engine.fleet.caches import BudgetAssignment
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.permissions import PROBE_TIMEOUT_SECONDS
 from rotator.engine.observation.policies import read_workspace_policies
+from rotator.engine.storage.budget_lookups import find_budget_lookup, note_budget_lookup
 from rotator.errors import ServiceError
 
 _CONFIRMED_FOR_SECONDS = 30.0
@@ -88,7 +90,7 @@ def _refresh_budget(context: Context, application: ApplicationSpending) -> None:
     name = application.target.name
     resync_seconds = context.settings.resync.total_seconds()
     if application.has_lowered_keys or application.has_spent(
-        _read_policy(context, application, resync_seconds)
+        _read_policy(context, application, resync_seconds, may_reuse=True)
     ):
         cache[name] = _read_policy(context, application, _CONFIRMED_FOR_SECONDS)
     else:
@@ -96,9 +98,12 @@ def _refresh_budget(context: Context, application: ApplicationSpending) -> None:
 
 
 def _read_policy(
-    context: Context, application: ApplicationSpending, max_age: float
+    context: Context, application: ApplicationSpending, max_age: float, *, may_reuse: bool = False
 ) -> PolicySummary | None:
-    """Return the served key's budget policy. It is looked up only if some amount is reached."""
+    """Return the served key's budget policy. It is looked up only if some amount is reached.
+
+    With `may_reuse`, a stored or older lookup counts too, while the policies' key counts are the same.
+    """
     cache = context.fleet.policies
     now = context.clock.monotonic()
     key = application.served
@@ -110,11 +115,19 @@ def _read_policy(
     in_use = [summary for summary in listing.summaries if summary.affects_keys]
     if not (application.has_lowered_keys or any(map(application.has_spent, in_use))):
         return None
-    known = cache.budget_assignments.get(application.target.name)
-    if known is None or known.key_hash != key.hash or now - known.read_at > max_age:
-        assignment = context.issuer.policy_assignment(
-            key.hash, AttachmentKind.BUDGET_POLICY, key.workspace_id, PROBE_TIMEOUT_SECONDS
-        )
-        known = BudgetAssignment(key.hash, now, assignment)
-        cache.budget_assignments[application.target.name] = known
-    return select_budget_policy(listing.summaries, known.assignment)
+    name = application.target.name
+    known = cache.budget_assignments.get(name)
+    # This ignores the counts, which customers' rotations can change before each poll.
+    if known is not None and known.key_hash == key.hash and now - known.read_at <= max_age:
+        return select_budget_policy(listing.summaries, known.assignment)
+    basis = digest_lookup_basis(key.hash, listing.summaries)
+    if may_reuse and (policy_id := find_budget_lookup(context, name, basis)) is not None:
+        return next((row for row in listing.summaries if row.policy.id == policy_id), None)
+    assignment = context.issuer.policy_assignment(
+        key.hash, AttachmentKind.BUDGET_POLICY, key.workspace_id, PROBE_TIMEOUT_SECONDS
+    )
+    cache.budget_assignments[name] = BudgetAssignment(key.hash, now, assignment)
+    applied = select_budget_policy(listing.summaries, assignment)
+    if may_reuse:  # Otherwise, each confirmation of a spent budget would cost a write.
+        note_budget_lookup(context, name, basis, applied.policy.id if applied else "")
+    return applied

@@ -27,3 +27,18 @@ def test_the_keys_have_no_limit_after_the_reset(stand, monkeypatch, receiver, pa
     result = Program(stand, released(PREVIOUS)).run_shifted("run", "--once")
     assert result.returncode == 0, result.stdout + result.stderr
     assert shop.limits()[1] is None
+
+
+def test_the_previous_release_ignores_the_stored_lookups(
+    stand, monkeypatch, receiver, pager, released
+):
+    skip_sleeps(stand.times, monkeypatch.setattr)
+    begin_next_month(stand)
+    shop = GuardedShop(stand, receiver, pager)
+    shop.account.spend(shop.first, 50)
+    shop.run()
+    assert "rotator/spend/guardrails" in stand.sandbox.vault.secrets
+    previous = Program(stand, released(PREVIOUS))
+    for command in (("run", "--once"), ("audit", "verify")):
+        result = previous.run_shifted(*command)
+        assert result.returncode == 0, result.stdout + result.stderr

@@ -260,13 +260,16 @@ def _parse_policy_page(
             return None
         # Without a count, assume that keys have the policy.
         is_default = bool(row.get("is_workspace_default"))
-        affects_keys = row.get("api_key_count") != 0 or is_default
+        count = row.get("api_key_count")
+        affects_keys = count != 0 or is_default
         migrated_from = row.get("legacy_guardrail_ids")
         in_sync = row.get("is_legacy_mapped") is True  # if in doubt, copy the policy
         mirrors = frozenset(migrated_from if in_sync and is_text_list(migrated_from) else ())
         policy = Attachment(kind, row["id"])
         budget = _parse_budget(row.get("config"))
-        summaries.append(PolicySummary(policy, affects_keys, mirrors, is_default, budget=budget))
+        summaries.append(
+            PolicySummary(policy, affects_keys, mirrors, is_default, budget=budget, key_count=count)
+        )
     return summaries, total
 
 

@@ -23,6 +23,7 @@ class PolicySummary:
         is_default: whether it is the workspace's default policy of its type.
         is_assumed: whether it only stands for the policies of a type whose listing has failed.
         budget: what a budget policy allows each key, or None.
+        key_count: how many keys it is assigned to, or None if that is unknown.
     """
 
     policy: Attachment
@@ -31,6 +32,7 @@ class PolicySummary:
     is_default: bool = False
     is_assumed: bool = False
     budget: KeyLimit | None = None
+    key_count: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,11 +6,13 @@ spent it only together are stopped like those that share a console limit (`conso
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
 from rotator.core.formatting import format_limit, format_until_reset
+from rotator.core.keys.attachments import AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
 from rotator.core.keys.model import (
     IssuedKey,
@@ -87,6 +89,16 @@ def select_budget_policy(
         and (summary.policy in assignment.policies or (inherits and summary.is_default))
     )
     return next(applied, None)
+
+
+def digest_lookup_basis(key_hash: str, policies: Iterable[PolicySummary]) -> str:
+    """Return a digest that changes when `select_budget_policy` may need a new lookup of a key."""
+    counts = sorted(
+        f"{summary.policy.id} {summary.key_count} {summary.is_default} {bool(summary.budget)}"
+        for summary in policies
+        if summary.policy.kind is AttachmentKind.BUDGET_POLICY
+    )
+    return hashlib.sha256(repr((key_hash, counts)).encode()).hexdigest()[:12]
 
 
 def report_guardrail_budget(
