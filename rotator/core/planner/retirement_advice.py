@@ -24,7 +24,7 @@ from rotator.core.rules.spending_readings import (
     get_spending_unchanged_time,
     is_spending_late,
 )
-from rotator.core.rules.switching.evidence import is_awaiting_switch
+from rotator.core.rules.switching.evidence import find_free_use, is_awaiting_switch
 from rotator.core.rules.switching.findings import OLD_KEY_RUNBOOK, advise_restart
 from rotator.core.rules.switching.proof_wait import (
     awaits_own_proof,
@@ -92,7 +92,7 @@ def _advise_on_blocked_key(snapshot: Snapshot, entry: RetiringKey) -> str:
             f"If no application needs the key, run {retire} to disable it now."
         )
     action = advise_restart(snapshot)
-    outlook = f"waits until only the new key is spending. See {OLD_KEY_RUNBOOK}"
+    outlook = f"waits until only the new key is in use. See {OLD_KEY_RUNBOOK}"
     if snapshot.target.is_customer:
         action = "give the customer the new key, or make your application read it"
         if not awaits_own_proof(snapshot, entry):
@@ -123,14 +123,15 @@ def _find_unproven_idle_start(snapshot: Snapshot, entry: RetiringKey) -> datetim
 
 
 def _advise_on_idle_application(snapshot: Snapshot, entry: RetiringKey) -> str:
+    proof = "been used since" if find_free_use(snapshot, entry) else "made a paid request"
     if awaits_own_proof(snapshot, entry):
         step = "If the application still runs, restart it."
         if snapshot.target.is_customer:
             step = "If the customer has not left, give the customer the new key."
-        return f"No newer key has made a paid request. {step}"
+        return f"No newer key has {proof}. {step}"
     peers = sorted(peer.target.name for peer in list_awaited_peers(snapshot, entry))
     owner = format_names(peers) if peers else "another target that had it"
-    return f"No newer key of {owner} has made a paid request. If that application still runs, restart it."
+    return f"No newer key of {owner} has {proof}. If that application still runs, restart it."
 
 
 def _was_grace_just_restarted(snapshot: Snapshot, entry: RetiringKey) -> bool:

@@ -129,7 +129,9 @@ def test_a_day_that_last_used_at_admits_changes_nothing():
     app = FreeApplication()
     app.account.use_unreported(app.old)
     used_at = app.account.use(app.old, spent=0).last_used_at
-    app.run_for(27 * HOUR)
+    app.run_for(3 * HOUR)
+    app.account.use(app.harness.served_hash(), spent=0)
+    app.run_for(24 * HOUR)
     assert not app.works
     assert app.entry.last_used_at == used_at
     assert len(app.reads) == 1
