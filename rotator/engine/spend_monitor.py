@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from rotator.core.spending.credit import (
     CreditBalance,
@@ -20,7 +21,7 @@ from rotator.ports import Clock, KeyIssuer
 
 
 def read_credit(issuer: KeyIssuer, clock: Clock, context: Context | None) -> CreditBalance | None:
-    """Return the account's credits, or None if it never bought any. Stores nothing.
+    """Return the account's credits, or None if it has no balance. Stores nothing.
 
     Args:
         context: provides the stored readings for the forecast. None if the store is unusable.
@@ -28,23 +29,24 @@ def read_credit(issuer: KeyIssuer, clock: Clock, context: Context | None) -> Cre
     Raises:
         ServiceError: the request to OpenRouter failed.
     """
-    bought, used = issuer.credit_totals()
-    if not bought:
-        return None
-    current = CreditReading(clock.now(), used)
-    if context is None:
-        return CreditBalance(current.at, bought - used)
-    return _forecast(context, bought, current, add_reading(read_credit_readings(context), current))
+    totals = issuer.credit_totals()
+    credit = totals.to_balance(clock.now())
+    if credit is None or context is None:
+        return credit
+    current = CreditReading(credit.observed_at, totals.used, totals.grant_used)
+    return _forecast(context, credit, current, add_reading(read_credit_readings(context), current))
 
 
 def _forecast(
-    context: Context, bought: float, current: CreditReading, readings: Sequence[CreditReading]
+    context: Context,
+    credit: CreditBalance,
+    current: CreditReading,
+    readings: Sequence[CreditReading],
 ) -> CreditBalance:
     usage = None
     with suppress(ServiceError):
         usage = load_usage(context)
-    daily_spend = compute_daily_spend(readings, current, usage)
-    return CreditBalance(current.at, bought - current.used, daily_spend)
+    return replace(credit, daily_spend=compute_daily_spend(readings, current, usage))
 
 
 def poll_credit(context: Context) -> CreditBalance | None:
@@ -54,11 +56,11 @@ def poll_credit(context: Context) -> CreditBalance | None:
     """
     from rotator.events import AccountCredit, Phase, Result
 
-    bought, used = context.issuer.credit_totals()
-    if not bought:
+    totals = context.issuer.credit_totals()
+    if (credit := totals.to_balance(context.clock.now())) is None:
         return None
-    current = CreditReading(context.clock.now(), used)
-    credit = _forecast(context, bought, current, record_credit_reading(context, current))
+    current = CreditReading(credit.observed_at, totals.used, totals.grant_used)
+    credit = _forecast(context, credit, current, record_credit_reading(context, current))
     problems = credit.report().problems
     kinds = frozenset((problem.kind.name, None) for problem in problems)
     if context.fleet.findings.record("", kinds):

@@ -77,6 +77,17 @@ def test_the_sdk_sees_its_own_key_and_the_credits(sdk: OpenRouter, sandbox: Sand
     assert sdk.credits.get_credits().data.total_usage == 0
 
 
+def test_the_sdk_sees_a_grant_until_it_is_exhausted(sdk: OpenRouter, sandbox: Sandbox) -> None:
+    sandbox.account.total_credits = 10
+    sandbox.account.grant_credits = 50
+    key = sdk.api_keys.create(name="mine").data.hash
+    for spent, grant in ((22, (50, 12)), (38, (None, None))):
+        sandbox.account.spend(key, spent)
+        totals = sdk.credits.get_credits().data
+        assert (totals.total_credits, totals.total_usage) == (10, 10)
+        assert (totals.grant_credits, totals.grant_usage) == grant
+
+
 def test_the_sdk_lists_the_budgets_of_a_workspace(sdk: OpenRouter, sandbox: Sandbox) -> None:
     account = sandbox.account
     workspace = account.add_workspace("Production", "production")

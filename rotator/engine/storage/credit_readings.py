@@ -19,15 +19,19 @@ from rotator.errors import AuditUnavailableError, ServiceError
 def _decode(document: Mapping[str, Any] | None) -> Sequence[CreditReading]:
     """Parse the readings. A missing or damaged document has none."""
     try:
+        grants = dict((document or {}).get("grant_used", ()))
         return [
-            CreditReading(parse_timestamp(at), float(used)) for at, used in (document or {})["used"]
+            CreditReading(parse_timestamp(at), float(used), float(grants.get(at, 0.0)))
+            for at, used in (document or {})["used"]
         ]
     except ValueError, TypeError, KeyError:
         return []
 
 
 def _encode(readings: Sequence[CreditReading]) -> dict[str, Any]:
-    return {"used": [[at.isoformat(), used] for at, used in readings]}
+    document = {"used": [[at.isoformat(), used] for at, used, _ in readings]}
+    grants = [[at.isoformat(), grant_used] for at, _, grant_used in readings if grant_used]
+    return document | {"grant_used": grants} if grants else document
 
 
 _DOCUMENT = StoredDocument(spend_document_name("credit"), "spending", _decode, _encode)

@@ -72,7 +72,11 @@ class SpendingEndpoints(AccountState):
             if not self._authenticate(authorization).management:
                 raise ApiError(403, "Only management keys can fetch credits for an account")
             bought = 0.0 if self.deviations.billed_by_invoice else self.total_credits
-            return {"data": {"total_credits": bought, "total_usage": self._total_usage()}}
+            granted = min(self.grant_credits, max(0.0, self._total_usage() - bought))
+            totals = {"total_credits": bought, "total_usage": self._total_usage() - granted}
+            if granted < self.grant_credits:  # An exhausted grant is omitted.
+                totals |= {"grant_credits": self.grant_credits, "grant_usage": granted}
+            return {"data": totals}
 
     def complete(self, authorization: str | None, body: Mapping[str, Any]) -> dict[str, Any]:
         """POST /chat/completions: check policies, budgets and credits, and charge one completion.
@@ -99,7 +103,8 @@ class SpendingEndpoints(AccountState):
                 }
                 window = budget["reset_interval"] or "total"
                 raise ApiError(403, f"{reason} ({window} limit)", metadata)
-            if self._total_usage() >= self.total_credits and not self.deviations.billed_by_invoice:
+            available = self.total_credits + self.grant_credits
+            if self._total_usage() >= available and not self.deviations.billed_by_invoice:
                 raise ApiError(402, "Insufficient credits", {"limit_source": "openrouter_credits"})
             self._charge(key, 0.0 if free else self.completion_cost, 0.0, model)
             if not (free and self.deviations.last_used_at_ignores_free_calls):

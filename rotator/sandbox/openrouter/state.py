@@ -54,6 +54,8 @@ class AccountState:
         """The workspace to which management keys are scoped; None for the whole organization."""
         self.total_credits = 1000.0
         """The credits that the account has bought, in USD."""
+        self.grant_credits = 0.0
+        """A grant in USD, which pays for whatever exceeds `total_credits`."""
         self.completion_cost = 0.000_01
         """What a completion costs, in USD. `openrouter/free` and `:free` models cost nothing."""
         self.propagation_seconds: float = 0

@@ -45,7 +45,7 @@ CALLS: dict[str, Callable[[OpenRouterIssuer], object]] = {
     "list": lambda issuer: issuer.list_keys("w"),
     "workspaces": lambda issuer: issuer.list_workspaces(),
     "budgets": lambda issuer: issuer.list_budgets("w"),
-    "credits": lambda issuer: issuer.credit(),
+    "credits": lambda issuer: issuer.credit_totals(),
     "activity": lambda issuer: issuer.activity(HASH),
     "get": lambda issuer: issuer.get(HASH),
     "disable": lambda issuer: issuer.set_disabled(HASH, True),

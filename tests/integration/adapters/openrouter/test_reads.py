@@ -407,20 +407,40 @@ def test_a_timestamp_outside_the_supported_range_is_unknown(
     assert (key.created_at, key.expires_at, key.last_used_at) == (None, None, None)
 
 
+GRANT = {"grant_credits": 50, "grant_usage": 20}
+
+
 @pytest.mark.parametrize(
     ("credit_fields", "left"),
     [
         ({"total_credits": 100, "total_usage": 40.5}, 59.5),
         ({"total_credits": 10, "total_usage": 12}, -2.0),
         ({"total_credits": 0, "total_usage": 12}, None),
+        ({"total_credits": 0, "total_usage": 0, "grant_credits": None}, None),
+        ({"total_credits": 100, "total_usage": 40, **GRANT}, 90),
+        ({"total_credits": 10, "total_usage": 50, **GRANT}, 30),
+        ({"total_credits": 0, "total_usage": 0.2, **GRANT}, 30),
+        ({"total_credits": 0, "total_usage": 12, **GRANT}, None),
+        ({"total_credits": 10, "total_usage": 4, "grant_credits": 5, "grant_usage": 7}, 6),
     ],
-    ids=["some", "overdrawn", "pays later"],
+    ids=[
+        "some",
+        "overdrawn",
+        "pays later",
+        "new",
+        "and a grant",
+        "overdrawn with a grant",
+        "only a grant",
+        "pays later beside a grant",
+        "grant is overbooked",
+    ],
 )
-def test_remaining_credit_is_total_credits_minus_total_usage(
+def test_remaining_credit_is_the_rest_of_the_purchases_and_the_grants(
     server: RawServer, issuer: OpenRouterIssuer, credit_fields: dict[str, float], left: float | None
 ) -> None:
     server.will(send_response(200, {"data": credit_fields}))
-    assert issuer.credit() == left
+    balance = issuer.credit_totals().to_balance(datetime(2027, 1, 1, tzinfo=UTC))
+    assert (balance and balance.remaining) == left
 
 
 @pytest.mark.parametrize(
@@ -431,4 +451,4 @@ def test_a_credit_of_an_unknown_shape_is_an_error(
 ) -> None:
     server.will(send_response(200, {"data": odd}))
     with pytest.raises(ServiceError, match="get credits"):
-        issuer.credit()
+        issuer.credit_totals()

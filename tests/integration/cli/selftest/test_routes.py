@@ -50,7 +50,6 @@ def call_every_method(stand: Stand, issuer: OpenRouterIssuer) -> None:
         "whoami_management": [()],
         "may_change_keys": [()],
         "load_management_key": [()],
-        "credit": [()],
         "credit_totals": [()],
         "activity": [(), (new,)],
         "attached": [(place.kind, None, 60) for place in places],

@@ -51,6 +51,21 @@ def test_weekends_do_not_move_the_forecast():
     assert 47 < min(rates) <= max(rates) < 53
 
 
+@pytest.mark.parametrize(
+    ("grant_usage", "daily"),
+    [
+        ([100, 120, 140], 25),
+        ([0, 4000, 4020], 15),  # A reading from before the upgrade lacks the grant.
+        ([100, 120, 0], 15),  # The grant has expired.
+    ],
+)
+def test_spending_from_grants_counts_but_their_start_and_end_do_not(grant_usage, daily):
+    readings = [
+        CreditReading(NOW + day * DAY, 5.0 * day, used) for day, used in enumerate(grant_usage)
+    ]
+    assert compute_daily_spend(readings, readings[-1], None) == daily
+
+
 def test_a_reading_from_a_wrong_clock_is_dropped():
     current = CreditReading(NOW, 5.0)
     assert add_reading([CreditReading(NOW + timedelta(days=400), 4.0)], current) == [current]
