@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from rotator.core.formatting import format_timestamp
-from rotator.core.spending.thresholds import BudgetUsage
+from rotator.core.spending.budget_usage import BudgetUsage
 from rotator.daemon.controller.state import DaemonState
 
 

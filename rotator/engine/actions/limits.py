@@ -12,8 +12,9 @@ from rotator.core.ledger.expected_limits import RecordExpectedLimits
 from rotator.core.model.actions import SetKeyLimit
 from rotator.core.planner.lost_limit import describe_lost_limit
 from rotator.core.reasons import Reason
+from rotator.core.spending.limit_warnings import get_warned_limit
+from rotator.core.spending.reached_limits import describe_warning
 from rotator.core.spending.restored_limit import find_unrecorded_limits
-from rotator.core.spending.thresholds import describe_warning, get_warned_limit
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.errors import ActionFailedError

@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from rotator.core.monitoring.incidents import Incident
-from rotator.core.spending.thresholds import BudgetUsage
+from rotator.core.spending.budget_usage import BudgetUsage
 from rotator.daemon.controller.state import DaemonState, Outage
 from rotator.web import page as page_module
 from tests.e2e.browser.visits import FIND_GREEN, WIDTHS, serving, visiting

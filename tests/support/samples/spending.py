@@ -14,6 +14,7 @@ from rotator.core.spending.account import summarize_account
 from rotator.core.spending.accounting import advance_usage
 from rotator.core.spending.activity import build_activity_report
 from rotator.core.spending.anomalies import advance_history
+from rotator.core.spending.budget_usage import BudgetUsage
 from rotator.core.spending.credit import (
     CreditBalance,
     CreditReading,
@@ -22,7 +23,6 @@ from rotator.core.spending.credit import (
 )
 from rotator.core.spending.key_alerts import check_key_limit
 from rotator.core.spending.key_rule import KeyRule
-from rotator.core.spending.thresholds import BudgetUsage
 from rotator.sandbox.openrouter import OpenRouterAccount
 from rotator.sandbox.sample_spending import add_sample_spending
 from tests.support.samples.builders import NOW

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from rotator.core.spending.thresholds import BudgetUsage
+from rotator.core.spending.budget_usage import BudgetUsage
 from rotator.secret import Secret
 from rotator.web.app import WebApp, WebRequest, WebResponse
 from tests.support.fakes.clock import FakeClock

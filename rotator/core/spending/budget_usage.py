@@ -1,0 +1,138 @@
+"""How much of its limit a target has spent, and what is left."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from math import inf
+
+from rotator.core.formatting import format_money
+from rotator.core.keys.model import find_invalid_reason, get_limit_period_end
+from rotator.core.model.actions import Finding
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.spending.exemptions import (
+    build_unenforced_budget,
+    describe_exemption,
+    is_shared_without_limit,
+)
+from rotator.core.spending.limit_in_force import get_budget_in_force
+from rotator.core.spending.target_budgets import (
+    build_console_budget,
+    compute_lifetime_spending,
+    has_configured_limit,
+)
+from rotator.core.spending.thresholds import (
+    NEARLY_SPENT_ADVICE,
+    NEARLY_SPENT_EFFECT,
+    is_nearly_spent,
+)
+from rotator.core.spending.usage import Allowance
+from rotator.core.target import LimitReset
+
+
+@dataclass(frozen=True, slots=True)
+class BudgetUsage:
+    """A target's spending and remaining budget, for display.
+
+    Attributes:
+        spent_this_month: credits spent in this calendar month, in US dollars, from the usage
+            snapshot.
+        spent_against_limit: the spending that counts against the limit in its current period.
+        limit: the limit in US dollars, or None for no limit.
+        reset: the limit's period, or None for a lifetime limit.
+        remaining: what the served key can still spend in this period. It is infinite without a
+            limit, and 0 if the key is invalid.
+        resets_at: when the limit next resets, or None if it never does.
+        uncounted_byok: BYOK spending since the last reset that the limit does not count.
+        is_exhausted: whether the limit is reached, which it can be with less than a cent left.
+        exemption: says that a key is exempt from the limit and what ends that, or is "".
+        lifetime_spent: what a lifetime limit would count as spent, or None if that is unknown.
+        is_served_key_only: whether the limit is the served key's own, so that old keys do not count.
+    """
+
+    spent_this_month: float = 0.0
+    spent_against_limit: float = 0.0
+    limit: float | None = None
+    reset: LimitReset | None = None
+    remaining: float = inf
+    resets_at: datetime | None = None
+    uncounted_byok: float = 0.0
+    is_exhausted: bool = False
+    exemption: str = ""
+    lifetime_spent: float | None = None
+    is_served_key_only: bool = field(default=False, kw_only=True)
+
+    @property
+    def spent_fraction(self) -> float:
+        """The spent share of the limit, where 1.0 is all of it. It is 0.0 without a limit.
+
+        It is also 0.0 for a limit of 0. For any other exhausted limit, it is at least 1.0.
+        """
+        if not self.limit:
+            return 0.0
+        return max(self.spent_against_limit / self.limit, float(self.is_exhausted))
+
+    @property
+    def allowance(self) -> Allowance | None:
+        """What the customer may see of the limit, or None if there is no limit."""
+        if self.limit is None:
+            return None
+        return Allowance(
+            self.spent_against_limit,
+            self.limit,
+            self.resets_at,
+            exemption=self.exemption,
+            is_served_key_only=self.is_served_key_only,
+        )
+
+
+def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
+    """Compute a target's budget usage from the snapshot's key listing or key lookups.
+
+    `spent_this_month` is left at 0 for the caller to fill in.
+    """
+    return compute_limit_usage(snapshot, compute_lifetime_spending(snapshot))
+
+
+def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None) -> BudgetUsage:
+    budget = get_budget_in_force(snapshot)
+    key = snapshot.find_served_key()
+    remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
+    if key is not None and key.limit is not None:
+        remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))
+    if budget is not None and not is_shared_without_limit(snapshot):
+        remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
+    unenforced = build_unenforced_budget(snapshot)
+    budget = unenforced or budget
+    if budget is None or budget.limit_amount == inf:
+        return BudgetUsage(remaining=remaining, lifetime_spent=lifetime_spent)
+    reset = budget.limit.reset
+    return BudgetUsage(
+        spent_against_limit=budget.total_spent,
+        limit=budget.limit_amount,
+        reset=reset,
+        remaining=remaining,
+        resets_at=get_limit_period_end(reset, snapshot.earliest_now),
+        uncounted_byok=budget.uncounted_byok,
+        is_exhausted=budget.is_exhausted(),
+        is_served_key_only=unenforced is None and not counts_all_keys(snapshot),
+        exemption=describe_exemption(snapshot),
+        lifetime_spent=lifetime_spent,
+    )
+
+
+def counts_all_keys(snapshot: Snapshot) -> bool:
+    return has_configured_limit(snapshot) or build_console_budget(snapshot) is not None
+
+
+def check_nearly_spent(snapshot: Snapshot) -> Finding | None:
+    """Return a finding, which changes no state, if the served key was seen to be nearly spent."""
+    key = snapshot.find_served_key()
+    if key is None or key.limit is None or not snapshot.target.is_configured:
+        return None
+    usage = compute_limit_usage(snapshot)
+    if not is_nearly_spent(usage.spent_against_limit, usage.remaining):
+        return None
+    left = f"Only {format_money(usage.remaining)} of the limit is left"
+    return Finding(Reason.LIMIT_NEAR, f"{left}: {NEARLY_SPENT_ADVICE}. {NEARLY_SPENT_EFFECT}.")
