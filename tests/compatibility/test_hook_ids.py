@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from rotator.adapters.hooks import ConfiguredHooks
+from rotator.adapters.hooks.configured import ConfiguredHooks
 from rotator.config import SecretResolver, parse
 from rotator.wiring.runtime import _build_hooks
 

@@ -60,7 +60,7 @@ CONSTANTS = {
     "lines of a notification": "rotator.daemon.alert_dispatcher._MAX_MESSAGE_LINES",
     "text in a log field": "rotator.adapters.logs.format._MAX_VALUE_CHARS",
     "error message from a service": "rotator.network.sanitize.MAX_MESSAGE_CHARS",
-    "output of a hook": "rotator.adapters.hooks._MAX_OUTPUT_BYTES",
+    "output of a hook": "rotator.adapters.hooks.command._MAX_OUTPUT_BYTES",
     "keys in a file that `add` reads": "rotator.services.add.key_files._MAX_KEYS_IN_FILE",
     "`--push` or `--restart` command of `add`": "rotator.services.hook_analysis.command_limits._MAX_CHARS",
     "nested command substitutions in that command": "rotator.services.hook_analysis.command_limits._MAX_NESTING",

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from docs.tables import DOCS, find_outdated_files, load_alert_rules, parse_field_entries
-from rotator.adapters import hooks
 from rotator.adapters.audit.verify import AuditFindingKind
-from rotator.adapters.hooks import INHERITED_ENV_VARS
+from rotator.adapters.hooks import configured
+from rotator.adapters.hooks.command import INHERITED_ENV_VARS
 from rotator.config.load import TABLE_MODELS
 from rotator.config.schema import OpenRouterConfig, SecretSource
 from rotator.core.rules.drain import RetirementStage
@@ -59,7 +59,7 @@ def test_fields_that_no_page_documents_are_detected(tmp_path: Path) -> None:
 def test_every_environment_variable_is_listed() -> None:
     documented = first_column(part("docs/configuration.md", "## Environment variables\n", "\n## "))
     # These modules name the variables of the programs that rotator starts, and not its own.
-    others = {"hooks.py", "scheduler", "hook_analysis"}
+    others = {"hooks", "scheduler", "hook_analysis"}
     modules = (path for path in product_files() if not others & {*path.parts})
     reading = [path for path in modules if "environ" in path.read_text(encoding="utf-8")]
     placeholders = {"MANAGEMENT_KEY", "URL"}
@@ -72,7 +72,9 @@ def test_the_variables_of_a_hook_are_listed() -> None:
         part("docs/configuration.md", "gets these environment variables:\n\n")
     )
     facts = re.findall(r'^ {8}"(\w+)":', inspect.getsource(run_hook), re.MULTILINE)
-    facts += re.findall(r'\*\*facts, "(\w+)":', inspect.getsource(hooks))  # added by the adapter
+    facts += re.findall(
+        r'\*\*facts, "(\w+)":', inspect.getsource(configured)
+    )  # added by the adapter
     assert documented == {f"ROTATOR_{name.upper()}" for name in facts} | set(INHERITED_ENV_VARS)
 
 

@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Protocol
 
-from rotator.adapters.hooks import INHERITED_ENV_VARS
+from rotator.adapters.hooks.command import INHERITED_ENV_VARS
 from rotator.config.editor import SHELL
 from rotator.core.formatting import format_names
 from rotator.services.hook_analysis.compose_advice import list_compose_warnings

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import PurePath
 from shutil import which
 
-from rotator.adapters.hooks import INHERITED_ENV_VARS
+from rotator.adapters.hooks.command import INHERITED_ENV_VARS
 from rotator.core.formatting import format_names
 from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.hook_analysis.shell_analysis import (

@@ -14,7 +14,7 @@ from itertools import dropwhile, pairwise
 from pathlib import Path
 from shutil import which
 
-from rotator.adapters.hooks import describe_missing_program
+from rotator.adapters.hooks.command import describe_missing_program
 from rotator.services.common.root_files import find_modifiable_part
 
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh"})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from rotator.adapters.hooks import Hook
+from rotator.adapters.hooks.configured import Hook
 
 
 @pytest.mark.usefixtures("instant_sleep")

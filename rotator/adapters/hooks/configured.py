@@ -1,0 +1,185 @@
+"""Identifies the configuration's hooks, selects them for a target, and runs each in its way."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from rotator.adapters.hooks.command import find_program_name, run_command
+from rotator.adapters.hooks.webhook import call_webhook
+from rotator.config import SecretSource
+from rotator.config.targets import HookTable
+from rotator.core.chat_text import escape_mention_markup, escape_mentions_and_links
+from rotator.core.target import NOTIFY_HOOK, UNLOADED_HOOK, HookEvent, HookInfo, parse_customer_ref
+from rotator.ports import Clock
+from rotator.secret import Secret
+
+_NOTIFICATION_TEMPLATES = {
+    HookEvent.PUBLISHED: (
+        "{target} has a new key",
+        (
+            "The key is in {secret}. Restart applications that read their key only at startup, "
+            "before the old key is disabled."
+        ),
+    ),
+    HookEvent.BEFORE_DISABLE: (
+        "the old key of {target} is about to be disabled",
+        "Restart any application that may still use it.",
+    ),
+}
+"""The title and the text of each notification."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hook:
+    """One ``[[hook]]`` of the configuration, with what it needs to run.
+
+    Attributes:
+        table: the hook's settings.
+        clock: measures the timeout.
+        read_secret: returns the secret behind a reference, given the name of its setting.
+        notify: sends a notification, given its title and text, and returns any partial failure.
+    """
+
+    table: HookTable
+    clock: Clock
+    read_secret: Callable[[SecretSource, str], Secret]
+    notify: Callable[[str, str], str] | None = None
+
+    def applies_to(self, target: str) -> bool:
+        """Return whether the target's name matches one of the hook's glob patterns."""
+        return any(fnmatchcase(target, pattern) for pattern in self.table.targets)
+
+    def run(self, facts: Mapping[str, str], key: Secret | None = None) -> str:
+        """Run the hook, passing it `facts` about the event. Only a push hook is given `key`.
+
+        Returns:
+            A warning, as the rest of a sentence about the hook, or "".
+
+        Raises:
+            TransientError: the hook failed or timed out.
+        """
+        if self.table.call == NOTIFY_HOOK and self.notify is not None:
+            location = {"secret": facts["file"]} if "file" in facts else {}
+            # Customers may choose their own ids. The operator's names and paths stay copyable.
+            is_customer = parse_customer_ref(facts["target"]) is not None
+            escape = escape_mentions_and_links if is_customer else escape_mention_markup
+            title, text = (
+                escape(template.format_map({**facts, **location}))
+                for template in _NOTIFICATION_TEMPLATES[HookEvent(self.table.on)]
+            )
+            if failures := self.notify(f"rotator: {title}", text):
+                return f"did not reach every recipient: {failures.rstrip('.')}."
+        elif isinstance(self.table.call, str):
+            call_webhook(self.table.call, self.table, facts, self.clock, self.read_secret)
+        else:
+            key = key if self.table.push else None
+            run_command(self.table.call, self.table, facts, key, self.clock)
+        return ""
+
+
+class ConfiguredHooks:
+    """Implements `rotator.ports.Hooks` with the hooks of the configuration."""
+
+    def __init__(
+        self,
+        hooks: tuple[Hook, ...] = (),
+        locate_file: Callable[[str], Path | None] = lambda _: None,
+        has_unloaded_hook: Callable[[str], bool] = lambda _: False,
+    ) -> None:
+        """Use hooks.
+
+        Args:
+            locate_file: returns the file of a secret, if the store has files.
+            has_unloaded_hook: returns whether the configuration file has a `published` hook for a
+                target that is not among `hooks`.
+        """
+        self._runnable: dict[HookInfo, Hook] = {}
+        self._locate_file = locate_file
+        self._has_unloaded_hook = has_unloaded_hook
+        self.load(hooks)
+
+    def load(self, hooks: tuple[Hook, ...]) -> None:
+        """Replace the hooks. A delivery that has begun can still run the former ones."""
+        loaded = dict(zip(_identify(hook.table for hook in hooks), hooks, strict=True))
+        self._runnable |= loaded
+        self._hooks = loaded
+
+    def find(self, target: str) -> tuple[HookInfo, ...]:
+        """Return a target's hooks, in the order of the configuration, and any `UNLOADED_HOOK`."""
+        hooks = tuple(info for info, hook in self._hooks.items() if hook.applies_to(target))
+        return (*hooks, UNLOADED_HOOK) if self._has_unloaded_hook(target) else hooks
+
+    def list_other_patterns(self, target: str) -> tuple[str, ...]:
+        """Return the `targets` patterns of the `published` commands that skip a target."""
+        return tuple(
+            pattern
+            for hook in self._hooks.values()
+            if hook.table.on == HookEvent.PUBLISHED.value and not isinstance(hook.table.call, str)
+            if not hook.applies_to(target)
+            for pattern in hook.table.targets
+        )
+
+    def run(self, hook: HookInfo, facts: Mapping[str, str], key: Secret | None = None) -> str:
+        """Run one hook, and return a warning or "". A failure raises `TransientError`.
+
+        If the secret in `facts` has a file, its path is added as the fact ``file``.
+        """
+        if "secret" in facts and (file := self._locate_file(facts["secret"])) is not None:
+            facts = {**facts, "file": str(file)}
+        return self._runnable[hook].run(facts, key)
+
+
+def _identify(hooks: Iterable[HookTable]) -> Iterator[HookInfo]:
+    """Yield each hook's description.
+
+    The id is a digest, because a webhook URL may be a credential. It does not depend on the hook's
+    position, so that the removal of one hook does not repeat those that have succeeded.
+    """
+    seen: Counter[str] = Counter()
+    for number, hook in enumerate(hooks, start=1):
+        settings = json.dumps([hook.on, hook.targets, hook.call, str(hook.directory), hook.push])
+        seen[settings] += 1
+        yield HookInfo(
+            hashlib.sha256(f"{settings} {seen[settings]}".encode()).hexdigest()[:16],
+            HookEvent(hook.on),
+            hook.push,
+            is_command=not isinstance(hook.call, str),
+            application=str(hook.directory) if _has_form_of_add(hook) else None,
+            name=_format_name(number, hook),
+            command_id=_identify_command(hook),
+        )
+
+
+def _identify_command(hook: HookTable) -> str | None:
+    """Return a digest of a hook's command, whose arguments may include a credential."""
+    if isinstance(hook.call, str):
+        return None
+    return hashlib.sha256(json.dumps(hook.call).encode()).hexdigest()[:16]
+
+
+def _has_form_of_add(hook: HookTable) -> bool:
+    """Return whether a hook is a shell command for one target, with a directory and a PATH."""
+    has_one_target = len(hook.targets) == 1 and not re.search(r"[*?\[]", hook.targets[0])
+    has_settings = hook.directory is not None and hook.path is not None
+    return hook.call[:-1] == ("sh", "-c") and has_one_target and has_settings
+
+
+def _format_name(number: int, hook: HookTable) -> str:
+    """Return a name such as ``push hook #2 (gh in /srv/shop)``, with the hook's position."""
+    if isinstance(hook.call, str):
+        is_notification = hook.call == NOTIFY_HOOK
+        subject = (
+            "notification" if is_notification else f"webhook at {urlsplit(hook.call).hostname}"
+        )
+    else:
+        place = "" if hook.directory is None else f" in {hook.directory}"
+        subject = f"{find_program_name(hook.call)}{place}"
+    return f"{'push hook' if hook.push else 'hook'} #{number} ({subject})"
