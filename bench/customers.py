@@ -39,6 +39,7 @@ max_dead = "100%"
 name = "customers"
 members = ["secret/customers", "secret/more-customers"]
 secret = "secret/customer-keys/{{member}}"
+policy = "standard"
 key = {{ limit = 20.0, limit_reset = "monthly" }}
 """
 IDLE_POLICY = 'every = "30d"'

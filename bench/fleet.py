@@ -33,6 +33,7 @@ GROUP = f"""
 name = "customers"
 members = ["{LISTS[0]}", "{LISTS[1]}"]
 secret = "secret/customer-keys/{{member}}"
+policy = "standard"
 [group.plan.standard]
 limit = 20.0
 limit_reset = "monthly"

@@ -11,7 +11,7 @@ from datetime import timedelta
 
 from rotator.config.generator import IMPORTED_FROM_COMMENT, render_string, render_strings
 from rotator.config.parsers import expand_home, parse_absolute_path
-from rotator.config.targets import DEFAULT_POLICY_NAME, HookTable
+from rotator.config.targets import DEFAULT_POLICY_NAME, ON_REQUEST_POLICY_NAME, HookTable
 from rotator.config.toml_edit import (
     find_line_end,
     find_line_start,
@@ -138,8 +138,8 @@ def replace_file(text: str, index: int, old: str, new: str) -> str:
 
 
 def read_policy_names(text: str) -> set[str]:
-    """Return the names of the policies. The default policy exists even without a table."""
-    return {DEFAULT_POLICY_NAME, *tomllib.loads(text).get("policy", {})}
+    """Return the names of the policies. The built-in policies exist even without a table."""
+    return {DEFAULT_POLICY_NAME, ON_REQUEST_POLICY_NAME, *tomllib.loads(text).get("policy", {})}
 
 
 def read_target_policies(text: str) -> dict[str, str]:
@@ -150,7 +150,9 @@ def read_target_policies(text: str) -> dict[str, str]:
 
 def copy_policy(text: str, index: int, source: str, name: str) -> str:
     """Return the text with a copy of a policy, which the target at an index uses from now on."""
-    for key, value in tomllib.loads(text).get("policy", {}).get(source, {}).items():
+    tables = tomllib.loads(text).get("policy", {})
+    # Only a built-in policy has no table, and its settings are those of the default policy.
+    for key, value in tables.get(source, tables.get(DEFAULT_POLICY_NAME, {})).items():
         text = set_value(text, ("policy", name, key), value)
     return set_value(text, ("target", index, "policy"), name)
 

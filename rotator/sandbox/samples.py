@@ -33,6 +33,7 @@ field = "OPENROUTER_API_KEY"
 name = "customers"
 members = "secret/customers"
 secret = "secret/customer-keys/{member}"
+policy = "standard"
 key = { limit = 5.0, limit_reset = "monthly" }
 max_limit = 500.0
 

@@ -51,6 +51,7 @@ _GROUP = """
 name = "customers"
 members = "{0}/roster"
 secret = "{0}/customers/{{member}}"
+policy = "standard"
 key = {{ limit = 20, limit_reset = "monthly" }}
 """
 

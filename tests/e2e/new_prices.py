@@ -62,6 +62,7 @@ cron = "0 12 29 2 *"  # no rotation disturbs the count
 name = "customers"
 members = "secret/customers"
 secret = "secret/keys/{{member}}"
+policy = "standard"
 key = {{ limit = {limit}, limit_reset = "monthly" }}
 """
 

@@ -29,6 +29,7 @@ GROUP = """
 name = "customers"
 members = "{prefix}/customers"
 secret = "{prefix}/customer-keys/{{member}}"
+policy = "standard"
 key = {{ limit = 5.0, limit_reset = "monthly" }}
 """
 

@@ -176,7 +176,7 @@ def test_the_commands_take_over_an_existing_key(stand: Stand) -> None:
 @pytest.mark.slow
 def test_a_key_that_was_mailed_to_a_student_works_until_the_course_is_over(stand: Stand) -> None:
     (policy,) = (block for block in blocks("toml") if "[policy.course]" in block)
-    stand.write([], more=f'{GROUP}policy = "course"\n{policy}')
+    stand.write([], more=GROUP.replace('"standard"', '"course"') + policy)
     students = [f"student{index}@example.com" for index in range(30)]
     file = stand.folder / "students.csv"
     file.write_text("\n".join(["member", *students]), encoding="utf-8")

@@ -24,6 +24,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/customer-keys/{member}"
+policy = "standard"
 key = { limit = 5.0, limit_reset = "monthly" }
 """
 

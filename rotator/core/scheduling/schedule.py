@@ -243,7 +243,7 @@ def _compute_nominal_due_time(
     the target's next fixed slot instead, without jitter. Both a slot and a cron time are skipped
     while the key is younger than `min_age`.
     """
-    if policy.every is not None and policy.spread:
+    if policy.every is not None and policy.spread and policy.has_schedule:
         # Each target has its own fixed slot in every period. Its first key is replaced at the next
         # slot, which may come before the key is `every` old. Later keys last a full period.
         earliest = due_from + policy.min_age

@@ -18,6 +18,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import Budget
 from rotator.sandbox.server import Sandbox
 from tests.support.daemon.harness import count_problems, running, wait_until_resynced, web_views
+from tests.support.scenarios.customers import GROUP
 from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 from tests.support.stand import Stand, eventually
 
@@ -169,6 +170,11 @@ ROWS = {
         lambda stand: spend(stand, 5, limit=10),
         "notebook. has spent 50%",
         "notification",
+    ),
+    ProblemKind.POLICY_MISSING: (
+        lambda stand: configure(stand, GROUP.replace('policy = "standard"', "")),
+        'group customers has no rotation schedule.*policy = "standard".*policy = "on-request"',
+        "notification status check",
     ),
     ProblemKind.RULE_CHANGES: (set_default_limit, "got the default limit", "notification"),
 }

@@ -18,6 +18,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/customer-keys/{member}"
+policy = "standard"
 max_ended = 3
 [group.plan.free]
 limit = 2

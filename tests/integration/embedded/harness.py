@@ -15,6 +15,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/apps/customers/{member}"
+policy = "standard"
 key = { limit = 20.0, limit_reset = "monthly" }
 """
 

@@ -30,6 +30,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/apps/customers/{member}"
+policy = "standard"
 key = { limit = 20, limit_reset = "monthly" }
 """
 ANN, BOB, CAT = NAMES = ("customers/ann", "customers/bob", "customers/cat")

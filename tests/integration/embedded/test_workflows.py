@@ -23,6 +23,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/apps/customers/{member}"
+policy = "standard"
 key = { limit = 20, limit_reset = "monthly" }
 max_limit = 500
 """

@@ -19,6 +19,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/customer-keys/{member}"
+policy = "standard"
 max_limit = 500
 key = { limit = 7 }
 """

@@ -69,6 +69,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/apps/customers/{member}"
+policy = "standard"
 key = { limit = 1.0, limit_reset = "monthly", over_limit = "disable" }
 """
 

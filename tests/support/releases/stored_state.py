@@ -24,6 +24,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/keys/{member}"
+policy = "standard"
 """
 
 EMBEDDED_TARGETS = ("imported", "created")

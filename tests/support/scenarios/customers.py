@@ -11,6 +11,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/keys/{member}"
+policy = "standard"
 key = { limit = 20.0, limit_reset = "monthly" }
 """
 
@@ -31,6 +32,7 @@ SIBLING_GROUP = """
 name = "{0}"
 members = "secret/{0}"
 secret = "secret/keys/{{member}}"
+policy = "standard"
 key = {{ limit = {1}, limit_reset = "monthly" }}
 max_limit = 500
 """

@@ -32,6 +32,7 @@ call = ["/bin/true"]
 name = "shop"
 members = "secret/customers"
 secret = "secret/keys/{member}"
+policy = "standard"
 plan.pro = { limit = "<unlimited>" }
 plan.free = { limit = 1, limit_reset = "<daily>" }
 """

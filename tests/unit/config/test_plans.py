@@ -13,6 +13,7 @@ GROUP = """
 name = "{0}"
 members = {1}
 secret = "secret/{0}-keys/{{member}}"
+policy = "standard"
 max_limit = 100
 """
 SHOP = MINIMAL + GROUP.format("shop", '"secret/customers"')

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime
 
 import pytest
@@ -71,9 +70,16 @@ def test_a_window_takes_full_day_names():
     assert typed.windows[0].days == {0, 1, 2, 3, 5}
 
 
-def test_the_error_for_never_names_a_period_that_works():
-    (advice,) = re.findall('"[0-9]+d"', problem('every = "Never"'))
-    assert policy(f"every = {advice}").every.days == 36500
+@pytest.mark.parametrize(
+    ("every", "has_schedule"), [("Never", False), ("36500d", False), ("365d", True)]
+)
+def test_never_and_the_longest_period_mean_no_schedule(every, has_schedule):
+    assert policy(f'every = "{every}"').has_schedule is has_schedule
+
+
+def test_max_age_contradicts_never():
+    message = problem('every = "never"\nmax_age = "90d"')
+    assert 'max_age: cannot be combined with every = "never"' in message
 
 
 @pytest.mark.parametrize("name", ["UTC", "America/New_York", "Etc/GMT+2"])

@@ -36,7 +36,12 @@ def print_existing_keys(keys: Sequence[ExistingKey]) -> None:
             f"{pluralize(len(names), 'key')} already disabled: {format_names(names, 5)}. "
             "`rotator customer resume` replaces such a key instead of enabling it"
         )
-    _warn_about_copies(keys)
+    if rotated := [
+        existing
+        for existing in keys
+        if existing.target.policy.has_schedule or existing.first_rotation
+    ]:
+        _warn_about_copies(rotated)
 
 
 def _print_list(noun: str, effect: str, lines: Sequence[str]) -> None:
@@ -116,6 +121,6 @@ def _warn_about_copies(keys: Sequence[ExistingKey]) -> None:
     warn(
         "a copy of a key outside the store can stop working after the key's first rotation, if the "
         f"copy then stays idle. {when} To prevent that, have your application read the keys from the "
-        "store. To gain time, raise `min_age` and `every` in the customers' policy, or run "
+        "store, or use the policy `on-request`. To gain time, raise `min_age` and `every` in the customers' policy, or run "
         "`rotator hold ID --why TEXT` for one customer."
     )

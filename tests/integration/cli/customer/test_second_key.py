@@ -15,6 +15,7 @@ BACKGROUND = """
 name = "background"
 members = "secret/customers"
 secret = "secret/background-keys/{member}"
+policy = "standard"
 key = { limit = 3.0 }
 """
 

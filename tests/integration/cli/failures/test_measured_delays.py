@@ -17,6 +17,7 @@ PREPAID_GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/apps/{member}"
+policy = "standard"
 max_limit = 100
 key = { over_limit = "%s" }
 plan.credit = { prepaid = true }

@@ -17,6 +17,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/apps/customers/{member}"
+policy = "standard"
 """
 
 

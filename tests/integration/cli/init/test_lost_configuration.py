@@ -16,6 +16,7 @@ CUSTOMERS = """
 name = "clients"
 members = ["secret/clients", "secret/more"]
 secret = "secret/keys/{member}/llm"
+policy = "standard"
 field = "KEY"
 key = { limit = 5.0, limit_reset = "monthly" }
 
@@ -59,6 +60,8 @@ def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: 
     (group,) = load(newcomer.file).groups
     assert group.members == ("secret/clients", "secret/more")
     assert group.secret == "secret/keys/{member}/llm"
+    assert (group.policy, group.names_policy) == ("on-request", True)
+    assert 'change that to `policy = "standard"`' in " ".join(result.output.split())
     output = newcomer.rotator("run", "--once").output
     assert (
         "the plan pro is no longer configured, so its last settings still apply to beta: add the plan"

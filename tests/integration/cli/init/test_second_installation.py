@@ -20,6 +20,7 @@ GROUP = """
 name = "clients"
 members = "secret/lists/clients"
 secret = "secret/keys/{member}/llm"
+policy = "standard"
 key = { limit = 5.0, limit_reset = "monthly" }
 """
 

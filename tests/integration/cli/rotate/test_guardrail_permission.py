@@ -18,6 +18,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/keys/{member}"
+policy = "standard"
 key.limit = 5.0
 OPT_OUT
 plan.pro.limit = 50.0

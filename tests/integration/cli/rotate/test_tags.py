@@ -15,6 +15,7 @@ GROUP = """
 name = "customers"
 members = "secret/customers"
 secret = "secret/customer-keys/{member}"
+policy = "standard"
 [group.key]
 limit = 5
 limit_reset = "monthly"

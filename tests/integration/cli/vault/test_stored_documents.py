@@ -17,6 +17,7 @@ GROUP = """
 name = "shop"
 members = "secret/shop/list"
 secret = "secret/shop/keys/{member}"
+policy = "standard"
 """
 
 
