@@ -5,12 +5,12 @@ Customers are left out, because each key needs a request, and their spent limits
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 from http import HTTPStatus
 
 from rotator.core.keys.attachments import AttachmentKind
-from rotator.core.keys.guardrail_policies import PolicySummary
+from rotator.core.keys.guardrail_policies import PolicySummary, WorkspaceWidePolicy
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.monitoring.account_problems import AccountReport
 from rotator.core.spending.guardrail_budgets import (
@@ -59,6 +59,8 @@ def check_guardrails(
     After a failed read, the last reading applies, so that an outage neither ends nor pages again.
     """
     cache = context.fleet.policies.spent_budgets
+    applications = list(applications)
+    workspace_wide = _read_workspace_wide_policies(context, applications)
     may_fetch = True
     failed_workspaces: set[str | None] = set()
 
@@ -71,7 +73,8 @@ def check_guardrails(
         try:
             if may_fetch and workspace not in failed_workspaces:
                 _refresh_budget(context, application)
-                return report_guardrail_budget(application, cache.get(name))
+                report = report_guardrail_budget(application, cache.get(name), workspace_wide or ())
+                return report if workspace_wide is not None else replace(report, checked={})
         except ServiceError as error:
             log.debug("failed to check the guardrail's budget of %s: %s", name, error)
             # Each further key could cost another timeout or rejection.
@@ -79,9 +82,32 @@ def check_guardrails(
             may_fetch = error.status not in (None, HTTPStatus.TOO_MANY_REQUESTS) and may_fetch
         if not (application.has_lowered_keys or application.has_spent(cache.get(name))):
             cache.pop(name, None)  # The reading is from an earlier period.
-        return replace(report_guardrail_budget(application, cache.get(name)), checked={})
+        report = report_guardrail_budget(application, cache.get(name), workspace_wide or ())
+        return replace(report, checked={})
 
     return AccountReport.combine(map_checks(check, applications))
+
+
+def _read_workspace_wide_policies(
+    context: Context, applications: Collection[ApplicationSpending]
+) -> tuple[WorkspaceWidePolicy, ...] | None:
+    """List the policies once in a resync, or at each poll while one seems spent. None is unknown."""
+    cache = context.fleet.policies
+    now = context.clock.monotonic()
+    known = cache.workspace_wide or ()
+    is_spent = any(
+        application.find_spent_workspace_wide_budget(known) for application in applications
+    )
+    max_age = _CONFIRMED_FOR_SECONDS if is_spent else context.settings.resync.total_seconds()
+    if applications and now - cache.workspace_wide_requested_at > max_age:
+        cache.workspace_wide_requested_at = now
+        try:
+            cache.workspace_wide = context.issuer.list_workspace_wide_policies(
+                PROBE_TIMEOUT_SECONDS
+            )
+        except ServiceError as error:
+            log.debug("failed to list the workspace-wide policies: %s", error)
+    return cache.workspace_wide
 
 
 def _refresh_budget(context: Context, application: ApplicationSpending) -> None:

@@ -153,7 +153,7 @@ def _is_background_request(service: str, method: str, route: str) -> bool:
         ("GET", "/api/v1/guardrails/assignments/keys"),
         *(
             ("GET", f"/api/v1/guardrails/policies/{kind}")
-            for kind in ("budget", "model-availability", "moderation", "capacity")
+            for kind in ("account", "budget", "model-availability", "moderation", "capacity")
         ),
         ("GET", "/api/v1/byok"),
         ("GET", "/api/v1/observability/destinations"),

@@ -33,6 +33,7 @@ KEY_PATH = re.compile(r"(?<!/auth)/(api-)?keys?(/|$)")
 RELATED = {
     "GET /activity",
     "GET /credits",
+    "GET /guardrails/policies/account",
     "GET /workspaces",
     "GET /workspaces/{workspace_ref}/budgets",
     "GET /byok",

@@ -16,7 +16,12 @@ READS = {
     "Billing": ["/credits", "/key"],
     "Budgets": ["/workspaces/default/budgets"],
     "Workspaces": ["/workspaces"],
-    "Guardrails": ["/guardrails", "/guardrails/assignments/keys", "/guardrails/policies/budget"],
+    "Guardrails": [
+        "/guardrails",
+        "/guardrails/assignments/keys",
+        "/guardrails/policies/budget",
+        "/guardrails/policies/account",
+    ],
     "BYOK provider keys": ["/byok", "/byok/x"],
     "Broadcast destinations": ["/observability/destinations", "/observability/destinations/x"],
     "Activity": ["/activity"],
@@ -96,6 +101,7 @@ def test_a_workspaces_key_is_refused_the_accounts_routes_and_other_workspaces(sa
     assert refused(sandbox, "Read/write", ALL_READS, refusal) == [
         "GET /credits",
         "GET /workspaces",
+        "GET /guardrails/policies/account",
         "GET /organization/members",
     ]
     response = send(sandbox, "GET", f"/keys?workspace_id={other}")

@@ -88,6 +88,23 @@ def test_the_sdk_sees_a_grant_until_it_is_exhausted(sdk: OpenRouter, sandbox: Sa
         assert (totals.grant_credits, totals.grant_usage) == grant
 
 
+@pytest.mark.organization
+def test_the_sdk_lists_workspace_wide_policies_apart(sdk: OpenRouter, sandbox: Sandbox) -> None:
+    account = sandbox.account
+    workspace = account.default_workspace
+    other = account.add_workspace("Other", "other")
+    added = account.add_account_policy(workspace, limit_usd=10.0)
+    account.add_account_policy(default=True, opted_out=[other])
+    own, default = sdk.guardrail_policies.list_account_policies().result.data
+    assert set(added) == set(type(own).model_fields)
+    assert (own.config.limit_usd, own.workspace_ids, own.is_default) == (10, [workspace], False)
+    assert (default.is_default, default.opted_out_workspace_ids) == (True, [other])
+    assert sdk.guardrail_policies.list_budget_policies(workspace_id=workspace).result.data == []
+    with client(sandbox, sdk.api_keys.create(name="capped").key) as inference:
+        (budget,) = inference.api_keys.get_current_key_metadata().data.budgets
+    assert (budget.guardrail_id, budget.limit_usd) == (own.id, 10)
+
+
 def test_the_sdk_lists_the_budgets_of_a_workspace(sdk: OpenRouter, sandbox: Sandbox) -> None:
     account = sandbox.account
     workspace = account.add_workspace("Production", "production")

@@ -18,7 +18,11 @@ from rotator.adapters.openrouter.attachments import (
 from rotator.adapters.openrouter.errors import SERVICE, RequestResult
 from rotator.adapters.openrouter.listing import PAGE_OVERLAP_ROWS, PAGE_SIZE
 from rotator.core.keys.attachments import Attachment, AttachmentKind
-from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
+from rotator.core.keys.guardrail_policies import (
+    PolicyAssignment,
+    PolicySummary,
+    WorkspaceWidePolicy,
+)
 from rotator.core.keys.model import IssuedKey, KeyLimit
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.ports import Clock
@@ -271,6 +275,27 @@ def _parse_policy_page(
             PolicySummary(policy, affects_keys, mirrors, is_default, budget=budget, key_count=count)
         )
     return summaries, total
+
+
+def parse_workspace_wide_policies(result: RequestResult) -> tuple[WorkspaceWidePolicy, ...] | None:
+    """Return the account's budget policies, or None if the response is a failure or malformed."""
+    if result.error and result.status in (400, 403, 404):
+        return ()  # The account has no such policies, or the management key may not see them.
+    rows = (result.success_body or {}).get("data")
+    if not isinstance(rows, list):
+        return None
+    policies = []
+    for row in rows:
+        if isinstance(row, dict) and row.get("policy_type") == "budget":
+            covered, exempt = row.get("workspace_ids"), row.get("opted_out_workspace_ids")
+            if not is_text_list(covered) or not is_text_list(exempt):
+                return None
+            budget = _parse_budget(row.get("config"))
+            is_default = row.get("is_default") is True
+            policies.append(
+                WorkspaceWidePolicy(budget, is_default, frozenset(covered), frozenset(exempt))
+            )
+    return tuple(policies)
 
 
 def _parse_budget(config: object) -> KeyLimit | None:

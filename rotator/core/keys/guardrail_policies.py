@@ -36,6 +36,16 @@ class PolicySummary:
 
 
 @dataclass(frozen=True, slots=True)
+class WorkspaceWidePolicy:
+    """A budget policy of the account, which caps each key of a workspace, whatever its own policy."""
+
+    budget: KeyLimit | None
+    is_default: bool
+    workspaces: frozenset[str]
+    opted_out_workspaces: frozenset[str]
+
+
+@dataclass(frozen=True, slots=True)
 class PolicyAssignment:
     """A key's assignment for one type of policy.
 

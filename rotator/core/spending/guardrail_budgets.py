@@ -7,13 +7,17 @@ spent it only together are stopped like those that share a console limit (`conso
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
 from rotator.core.formatting import format_limit, format_until_reset
 from rotator.core.keys.attachments import AttachmentKind
-from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
+from rotator.core.keys.guardrail_policies import (
+    PolicyAssignment,
+    PolicySummary,
+    WorkspaceWidePolicy,
+)
 from rotator.core.keys.model import (
     IssuedKey,
     KeyLimit,
@@ -69,7 +73,26 @@ class ApplicationSpending:
         if policy is None or (limit := policy.budget) is None:
             return False
         # A default also counts for the key's member, so it is not one application's allowance.
-        is_shared = together and not policy.is_default and self.shares_budget
+        return self._has_reached(
+            limit, is_shared=together and not policy.is_default and self.shares_budget
+        )
+
+    def find_spent_workspace_wide_budget(
+        self, policies: Collection[WorkspaceWidePolicy]
+    ) -> KeyLimit | None:
+        """Return the budget of the workspace's own policy, or else of the default, if it is spent."""
+        workspace = self.served.workspace_id
+        open_to = [policy for policy in policies if workspace not in policy.opted_out_workspaces]
+        budgets = [
+            policy.budget
+            for policy in open_to
+            if workspace in policy.workspaces and not policy.is_default
+        ]
+        budgets += [policy.budget for policy in open_to if policy.is_default]
+        budget = next(iter(budgets), None)
+        return budget if budget and self._has_reached(budget, is_shared=False) else None
+
+    def _has_reached(self, limit: KeyLimit, *, is_shared: bool) -> bool:
         keys = (self.served, *self.old_keys) if is_shared else (self.served,)
         ledgers = [self.ledger] if is_shared else []
         spending = WorkspaceSpending(self.served.workspace_id or "", self.listed_at, keys, ledgers)
@@ -102,7 +125,9 @@ def digest_lookup_basis(key_hash: str, policies: Iterable[PolicySummary]) -> str
 
 
 def report_guardrail_budget(
-    application: ApplicationSpending, policy: PolicySummary | None
+    application: ApplicationSpending,
+    policy: PolicySummary | None,
+    workspace_wide: Collection[WorkspaceWidePolicy] = (),
 ) -> AccountReport:
     """Report one problem for a budget, whether OpenRouter or rotator has stopped the served key."""
     target = application.target
@@ -112,18 +137,22 @@ def report_guardrail_budget(
     budget = policy.budget if policy and application.has_spent(policy) else None
     # A rotation ends the rejections until the new key is lowered, which must not page again.
     checked = {subject: AlertSet(now, unchecked=(_name_alert(budget, now),) if budget else ())}
-    advice = "raise the guardrail's budget at OpenRouter"
+    name = "guardrail's budget"
+    advice = f"raise the {name} at OpenRouter"
     lowered = find_guardrail_stop(application.ledger, served.hash, served, now)
     if lowered is not None and target.key.limit is None:
         budget = KeyLimit(lowered.whole, served.limit_reset, include_byok=False)
         advice += ". The next poll or run then removes the limit with which rotator stopped the key"
     elif not application.has_spent(policy, together=False):
-        return AccountReport((), checked)
+        if (budget := application.find_spent_workspace_wide_budget(workspace_wide)) is None:
+            return AccountReport((), checked)
+        name = "workspace-wide budget"
+        advice = "raise that policy's budget at OpenRouter, under Account > Guardrails"
     assert budget is not None and budget.amount is not None  # noqa: PT018
     is_outage = target.key.is_spent_limit_outage
     problem = AccountProblem(
         ProblemKind.BUDGET_SPENT if is_outage else ProblemKind.EXEMPT_BUDGET_SPENT,
-        f"has spent its guardrail's budget of {format_limit(budget.amount, budget.reset)}, so "
+        f"has spent its {name} of {format_limit(budget.amount, budget.reset)}, so "
         f"OpenRouter rejects its requests {format_until_reset(get_limit_period_end(budget.reset, now))}",
         advice,
         AlertId(subject, _name_alert(budget, now), now) if is_outage else None,

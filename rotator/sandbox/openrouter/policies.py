@@ -7,7 +7,7 @@ unless it was opted out. The listings of guardrails do not show policies.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from rotator.sandbox.openrouter.errors import ApiError
@@ -64,6 +64,34 @@ class PolicyEndpoints(AccountState):
             for hash_ in (*hashes, *migrated):
                 self._assign_policy(policy, hash_)
             return policy.id
+
+    def add_account_policy(
+        self, *workspaces: str, default: bool = False, opted_out: Sequence[str] = (), **config: Any
+    ) -> dict[str, Any]:
+        """Create a workspace-wide budget policy in the console, and return it, to be edited."""
+        with self._lock:
+            policy = Policy(self._new_id(), "budget", "", _DEFAULT_CONFIG["budget"] | config)
+            row = _render_policy(policy) | {
+                "created_at": self.now().isoformat(),
+                "is_default": default,
+                "is_synced": False,
+                "is_workspace_default_synced": False,
+                "workspace_ids": list(workspaces),
+                "workspace_count": len(workspaces),
+                "opted_out_workspace_ids": list(opted_out),
+            }
+            del row["is_workspace_default"]
+            self._account_policies.append(row)
+            return row
+
+    def list_account_policies(self, authorization: str | None) -> dict[str, Any]:
+        """GET /guardrails/policies/account: return all workspace-wide policies."""
+        with self._lock:
+            self._require_policy_access(authorization)
+            return {
+                "data": list(self._account_policies),
+                "total_count": len(self._account_policies),
+            }
 
     def assign_policy(self, policy_id: str, hash_: str) -> None:
         """Assign a policy in the console. It replaces the key's policy of the same type."""

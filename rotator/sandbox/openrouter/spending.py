@@ -12,6 +12,7 @@ from rotator.sandbox.openrouter.records import (
     Budget,
     BudgetScope,
     Key,
+    Policy,
     RequestCounts,
     find_effective_budget,
 )
@@ -162,12 +163,20 @@ class SpendingEndpoints(AccountState):
         ]
 
     def _policy_budgets(self, key: Key) -> list[Budget]:
-        """Return the budgets from a key's assigned or inherited budget policies."""
+        """Return the budgets from a key's assigned, inherited and workspace-wide policies."""
         assigned, inherited = self._policies_for(key, "budget")
+        rows = [
+            row
+            for row in self._account_policies
+            if key.workspace_id not in row["opted_out_workspace_ids"]
+        ]
+        own = [row for row in rows if key.workspace_id in row["workspace_ids"]]
+        for row in own or [row for row in rows if row["is_default"]]:
+            inherited.append(Policy(row["id"], "budget", key.workspace_id, row["config"]))
         return [
             Budget(
-                "api_key" if assigned else "workspace_default_key",
-                key.hash if assigned else key.workspace_id,
+                "api_key" if policy in assigned else "workspace_default_key",
+                key.hash if policy in assigned else key.workspace_id,
                 policy.config["limit_usd"],
                 policy.config["reset_interval"],
                 policy.config["include_byok_in_budgets"],

@@ -78,6 +78,7 @@ class AccountState:
         self._keys_by_digest: dict[str, Key] = {}
         self._key_listings = 0
         self._policies: dict[str, Policy] = {}
+        self._account_policies: list[dict[str, Any]] = []
         self._guardrails: dict[str, dict[str, Any]] = {}
         self._assignments: dict[str, dict[str, Any]] = {}
         self._lists: dict[str, dict[str, dict[str, Any]]] = {}

@@ -255,4 +255,4 @@ def test_without_a_budget_a_run_lists_the_policies_once_for_all_targets(stand):
     stand.times.advance(timedelta(days=1))
     stand.sandbox.calls.reset()
     run(stand, "run", "--once")
-    assert stand.sandbox.calls.count("openrouter", path="*/guardrails/policies/*") == 4
+    assert stand.sandbox.calls.count("openrouter", path="*/guardrails/policies/*") == 5

@@ -55,6 +55,9 @@ class SandboxIssuer:
     def list_workspaces(self) -> dict[str, Workspace]:
         return {}
 
+    def list_workspace_wide_policies(self, seconds: float) -> tuple[()]:
+        return ()
+
     def list_budgets(self, workspace: str) -> tuple[()]:
         return ()
 

@@ -20,6 +20,7 @@ OPTIONAL_ROUTES = (
     "/guardrails/assignments/keys",
     "/byok",
     "/observability/destinations",
+    "/guardrails/policies/account",
     "/guardrails/policies/budget",
     "/guardrails/policies/model-availability",
     "/guardrails/policies/moderation",

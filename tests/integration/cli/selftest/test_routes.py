@@ -45,6 +45,7 @@ def call_every_method(stand: Stand, issuer: OpenRouterIssuer) -> None:
         "list_keys": [(None,)],
         "list_workspaces": [()],
         "list_budgets": [(workspace,)],
+        "list_workspace_wide_policies": [(60,)],
         "get": [(new,)],
         "whoami": [(minted.secret,)],
         "whoami_management": [()],
