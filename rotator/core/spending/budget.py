@@ -64,6 +64,7 @@ class Budget:
         uncounted_byok: BYOK spending in the same period that the limit does not count.
         served_is_exhausted: whether the served key was seen to have nothing left of its own limit.
         recorded_minimum: if `spent_by_deleted_keys` is None, the part of it that is on record.
+        is_customer_limit: whether the limit is one that is configured for a customer.
     """
 
     limit: KeyLimit
@@ -72,6 +73,7 @@ class Budget:
     uncounted_byok: float = 0.0
     served_is_exhausted: bool = False
     recorded_minimum: float = 0.0
+    is_customer_limit: bool = False
 
     @property
     def limit_amount(self) -> float:
@@ -112,18 +114,24 @@ class Budget:
             self.uncounted_byok > 0 and self.total_spent + self.uncounted_byok > self.limit_amount
         )
 
+    def passes_on_remainder(self) -> bool:
+        """Return whether a new key gets only what is left of the limit.
+
+        A periodic limit then needs a write at the reset. That is worthwhile only for a customer who
+        is near the limit. For an application, a late write would be an outage.
+        """
+        is_half_spent = 2 * self.total_spent >= self.limit_amount
+        return self.limit.reset is None or (self.is_customer_limit and is_half_spent)
+
     def compute_new_key_limit(self) -> KeyLimit:
-        """Return a new key's limit: the whole of a periodic limit, or the rest of a lifetime one.
+        """Return a new key's limit: the whole limit, or with `passes_on_remainder` what is left.
 
         An exhausted budget gives a limit of 0, never None, which would mean unlimited.
         """
         if self.is_exhausted():
             return self._build_limit(0.0)
-        return self._build_limit(
-            compute_remaining_limit(
-                self.limit_amount, self.total_spent if self.limit.reset is None else 0.0
-            )
-        )
+        spent = self.total_spent if self.passes_on_remainder() else 0.0
+        return self._build_limit(compute_remaining_limit(self.limit_amount, spent))
 
     def compute_key_limit(self, key: IssuedKey) -> KeyLimit:
         """Return the limit that a valid key should have.
@@ -132,8 +140,9 @@ class Budget:
         is already within that range.
 
         That is normally the whole limit. If the budget is exhausted, it is at most what the key has
-        spent. If some spending is unknown, the key's limit is never raised. For a lifetime limit,
-        anything from what the other keys have left up to the whole limit is acceptable.
+        spent. If some spending is unknown, the key's limit is never raised. With
+        `passes_on_remainder`, anything from what the other keys have left up to the whole limit is
+        acceptable.
         """
         current = inf if key.limit is None else key.limit
         spent_by_key = self.spent_by_key.get(key.hash) or 0.0
@@ -146,7 +155,7 @@ class Budget:
                 highest = current  # the key already cannot spend any more
         elif not self.is_spending_known():
             lowest = 0.0  # the budget may be exhausted, so do not raise the key's limit
-        elif self.limit.reset is None:
+        elif self.passes_on_remainder():
             lowest = compute_remaining_limit(self.limit_amount, self.total_spent - spent_by_key)
         limit = self._build_limit(min(max(current, lowest), highest))
         # A key may have a limit above OpenRouter's current maximum. Clamp only when changing it.

@@ -118,21 +118,23 @@ def _build_budget(snapshot: Snapshot, limit: KeyLimit, counted: Collection[str] 
     recorded = since_reset(deleted_spending) if deleted_spending is not None else 0.0
     if limit.reset is None and not ledger.has_complete_spending:
         return Budget(limit, spent, None, byok, is_served_exhausted, recorded or 0.0)
-    return Budget(limit, spent, recorded, byok, is_served_exhausted)
+    is_customer_limit = snapshot.target.is_customer and snapshot.target.key.limit is not None
+    return Budget(limit, spent, recorded, byok, is_served_exhausted, 0.0, is_customer_limit)
 
 
 def request_budget_lookups(snapshot: Snapshot, old: IssuedKey | None) -> tuple[NeedKeyLookup, ...]:
     """Return the key lookups that are needed to compute the budget before creating a key.
 
     Without them, a new key would get the whole limit although the target's keys have spent it
-    together. They are needed only if the old key's limit was lowered, because otherwise the budget
-    was not exhausted when it was last checked. A lifetime limit, or a target without a configured
-    limit, needs none.
+    together. An application needs them only if the old key's limit was lowered, because otherwise
+    the budget was not exhausted when it was last checked. A customer's new key also depends on a
+    budget that is half spent. A lifetime limit, or a target without a configured limit, needs none.
     """
     budget = build_configured_budget(snapshot, old)
     if old is None or old.limit is None or budget is None:
         return ()
-    if budget.limit.reset is None or old.limit >= budget.limit_amount:
+    is_lowered = old.limit < budget.limit_amount
+    if budget.limit.reset is None or not (is_lowered or budget.is_customer_limit):
         return ()
     key_hashes = (key.hash for key in snapshot.ledger.list_tracked_keys())
     return tuple(

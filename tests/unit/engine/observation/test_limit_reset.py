@@ -46,3 +46,25 @@ def test_only_a_key_that_the_limit_has_stopped_works_soon_after_the_reset(stop):
     year.run_until(RESET + 5 * MINUTE)
     assert idle.works(year.now) is (stop is None)
     assert stop or idle.remaining(year.now) == 2
+
+
+def test_an_idle_key_with_a_remainder_has_the_whole_limit_soon_after_the_reset():
+    settings = KeySettings(limit=50.0, limit_reset="monthly")
+    acme = target("shop/acme", key=settings, policy=replace(POLICY, every=90 * DAY))
+    year = Year((acme,), {acme.name: 0.0})
+    year.harness.clock.advance(RESET - 14 * DAY + HOUR - year.now)
+    year.run_until(year.now + HOUR)
+    year.account.spend(year.harness.served_hash(PATH), 30.0)
+    reconcile(year.daemon.context, acme, request=OperatorRequest())
+    for _ in range(12):
+        year.harness.clock.advance(DAY)
+        ledger = reconcile(year.daemon.context, acme).ledger
+    assert not ledger.retiring
+
+    idle = year.account._keys[ledger.served.hash]
+    year.harness.clock.advance(RESET - 20 * MINUTE - year.now)
+    year.request_resync()
+    year.run_until(RESET - 10 * MINUTE)
+    assert idle.remaining(year.now) == 20
+    year.run_until(RESET + 5 * MINUTE)
+    assert idle.remaining(year.now) == 50
