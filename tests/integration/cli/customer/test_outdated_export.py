@@ -87,7 +87,7 @@ def test_an_edit_of_a_current_export_is_applied_and_can_be_repeated(shop: Stand)
     export = customer(shop, "list --csv")
     header, *rows = export.splitlines()
     assert header == "member,state,plan,limit,limit_reset,policy,rotator_revision"
-    assert all(re.fullmatch(".*,[^\\W\\daeiou]{16}", row) for row in rows)
+    assert all(re.fullmatch(".*,[^\\W\\daeiou]{24}", row) for row in rows)
     for options in (["--dry-run"], [], []):
         result = load(shop, export.replace("suspended", "active"), *options)
         assert result.exit_code == 0
@@ -243,7 +243,7 @@ def test_each_further_edit_of_one_export_applies(anywhere: Stand) -> None:
     anywhere.path.write_text(anywhere.path.read_text().replace(PLANS, ""))
     customer(anywhere, "add acme beta --limit 20")
     export = customer(anywhere, "list --csv")
-    for acme, beta in ((500, 20), (500, 30), (500, 30), (50, 30), (20, 40), (60, 20)):
+    for acme, beta in ((500, 20), (500, 30), (500, 30), (50, 40), (20, 20), (60, 20)):
         edited = edit(export, acme=f"active,,{acme}", beta=f"active,,{beta}")
         for options in (["--dry-run"], []):
             result = load(anywhere, edited, *options)
@@ -251,13 +251,56 @@ def test_each_further_edit_of_one_export_applies(anywhere: Stand) -> None:
         assert limits(anywhere) == [acme, beta]
 
 
+@pytest.mark.parametrize(
+    "save",
+    [
+        lambda text: text,
+        lambda text: text.replace(".0,", ",").replace(",", ";").upper().replace("\n", "\r\n"),
+        lambda text: re.sub(",policy|default,(?=\\w{24})", "", text),
+    ],
+    ids=["as exported", "by a spreadsheet", "without a column"],
+)
+def test_a_second_copy_changes_only_its_edited_rows(stand: Stand, export: str, save) -> None:
+    # The revisions of this export also cover an earlier import.
+    load(stand, edit(export, acme="active,,30"))
+    export = customer(stand, "list --csv")
+    assert load(stand, edit(export, acme="active,,100")).exit_code == 0
+    for options in (["--dry-run"], []):
+        result = load(stand, save(edit(export, beta="active,,70")), "--match-ids", *options)
+        assert (result.exit_code, skipped(result)) == (3, ["acme"])
+    assert limits(stand) == [100, 70]
+    assert load(stand, save(export), "--match-ids").exit_code == 0
+    assert limits(stand) == [30, 20]
+
+
+def test_an_added_row_counts_as_an_edit(shop: Stand) -> None:
+    export = customer(shop, "list --csv")
+    load(shop, edit(export, acme="active,pro"))
+    assert skipped(load(shop, f"{export}newco,active,free\n")) == ["acme"]
+
+
+def test_a_row_that_is_only_outdated_does_not_count_as_an_edit(stand: Stand, export: str) -> None:
+    load(stand, edit(export, acme="active,,100"))
+    customer(stand, "set beta --limit 70")
+    assert skipped(load(stand, export)) == ["beta"]
+    assert limits(stand) == [20, 70]
+
+
+def test_an_export_of_0_21_0_can_still_be_edited(stand: Stand, export: str) -> None:
+    export = re.sub(r"(?m)(?<=,\w{16})\w{8}$", "", export)
+    for limit in (500, 50):
+        assert load(stand, edit(export, acme=f"active,,{limit}")).exit_code == 0
+    customer(stand, "set beta --limit 70")
+    assert skipped(load(stand, export)) == ["beta"]
+
+
 def test_a_customer_whom_the_file_resumed_can_be_edited_again(shop: Stand) -> None:
     customer(shop, "suspend acme beta")
     export = customer(shop, "list --csv")
-    for plan in ("pro", "free"):
-        edited = edit(export, acme=f"active,{plan}", beta=f"suspended,{plan}")
+    for plan, state in (("pro", "suspended"), ("free", "active")):
+        edited = edit(export, acme=f"active,{plan}", beta=f"{state},{plan}")
         assert load(shop, edited).exit_code == 0
-        assert listed(shop) == {"acme": f"active {plan}", "beta": f"suspended {plan}"}
+        assert listed(shop) == {"acme": f"active {plan}", "beta": f"{state} {plan}"}
 
 
 def test_the_exports_of_two_groups_can_be_edited_alternately(stand: Stand) -> None:
@@ -437,7 +480,7 @@ def test_a_return_to_the_exported_settings_is_not_undone(shop: Stand, start, edi
 
 
 def test_an_emptied_revision_undoes_no_stop(shop: Stand) -> None:
-    emptied = re.sub(r"(?m)^(acme,.*,)\w{16}", r"\1", customer(shop, "list --csv"))
+    emptied = re.sub(r"(?m)^(acme,.*,)\w{24}", r"\1", customer(shop, "list --csv"))
     customer(shop, "suspend acme")
     assert load(shop, emptied).exit_code == 3
     assert listed(shop)["acme"] == "suspended free"
