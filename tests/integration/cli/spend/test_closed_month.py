@@ -10,8 +10,11 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.keys.model import get_limit_period_end
+from rotator.core.secret_size import MAX_SECRET_BYTES
 from rotator.daemon.jobs import Job
 from rotator.daemon.loop import Daemon
+from rotator.engine.customers import store
+from rotator.engine.storage.audit import run_audited
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.embedded.harness import vault_twin
 from tests.support.clock import skip_sleeps
@@ -151,19 +154,73 @@ def test_the_record_survives(embedded, monkeypatch, time_zone, event):
     assert export(shop) == BOTH
 
 
-def test_without_a_record_the_amounts_stay_and_no_later_plan_is_shown(shop):
+def deny_records(stand):
+    path = "*/spend/customers-*"
+    fault = Fault(kind=FaultKind.ERROR, method="POST", path=path, status=403, count=None)
+    stand.sandbox.faults.add(fault)
+
+
+def count_records(stand):
+    """Return how many records have their own document, and how many are pending in the roster."""
+    vault = stand.sandbox.vault
+    roster = vault.read("rotator/groups/customers/secret/customers")["data"]
+    stored = sum("spend/customers-" in name for name in vault.secrets)
+    return stored, len(roster.get("month_ends", ()))
+
+
+def test_records_that_cannot_be_written_are_kept_until_they_can(shop):
+    deny_records(shop)
+    first = end_month(shop)
+    change_plan_often(shop)
+    assert "failed to record the customers' plans" in run(shop, "run", "--once")
+    second = end_month(shop)
+    run(shop, "run", "--once")
+    for counts in ((0, 2), (2, 0)):
+        assert count_records(shop) == counts
+        assert export(shop, "--month", first) == BOTH
+        assert export(shop, "--month", second) == BOTH | {"idle": ("free", "active")}
+        shop.sandbox.faults.clear()
+        run(shop, "run", "--once")
+
+
+def test_a_suspension_does_not_wait_for_the_record_which_a_daemon_writes_later(shop):
+    end_month(shop)
+    run(shop, "customer", "suspend", "acme")
+    assert count_records(shop) == (0, 1)
+    with running(shop):
+        eventually(lambda: count_records(shop) == (1, 0), "the record has its own document")
+    assert export(shop) == BOTH
+
+
+@pytest.mark.parametrize("is_denied", [False, True])
+def test_a_full_roster_gets_one_attempt_and_never_shows_a_later_plan(shop, monkeypatch, is_denied):
     spend(shop, "acme", 1)
     run(shop, "run", "--once")
     end_month(shop)
-    fault = Fault(kind=FaultKind.ERROR, path="*/spend/customers-*", status=403, count=None)
-    shop.sandbox.faults.add(fault)
+    monkeypatch.setattr(store, "measure_json_bytes", lambda _: MAX_SECRET_BYTES + 1)
+    if is_denied:
+        deny_records(shop)
     run(shop, "customer", "set", "acme", "--plan", "free")
     run(shop, "run", "--once")
-    shop.sandbox.faults.clear()
     assert export(shop) == BOTH
     change_plan_often(shop)
-    assert export(shop) == {"acme": ("", "")}
-    assert "are no longer known" in run(shop, "spend", "--last-month", "--by", "customer")
+    assert export(shop) == ({"acme": ("", "")} if is_denied else BOTH)
+    output = run(shop, "spend", "--last-month", "--by", "customer")
+    assert ("are no longer known" in output) is is_denied
+
+
+def test_a_month_that_ends_during_a_write_is_recorded(shop, monkeypatch):
+    def end_month_first(*arguments):
+        monkeypatch.setattr(store, "run_audited", run_audited)
+        end_month(shop)
+        return run_audited(*arguments)
+
+    monkeypatch.setattr(store, "run_audited", end_month_first)
+    patch(shop, idle={"plan": "free"})
+    run(shop, "run", "--once")
+    change_plan_often(shop)
+    run(shop, "run", "--once")
+    assert export(shop) == BOTH
 
 
 def test_a_list_that_began_later_causes_no_warning(shop):
