@@ -6,7 +6,11 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.daemon.jobs import Job
+from rotator.daemon.loop import Daemon
+from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.scenarios.existing_keys import hash_of, make_key, run
+from tests.support.stand import eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "advance_clock")
 
@@ -92,6 +96,33 @@ def test_the_revocation_is_forgotten_after_a_plain_removal_or_a_return(stand, ke
         run(stand, "run", "--once", code=3)
         stand.write(["billing"], POLICY)
     assert not is_deleted_after(stand, key, 8)
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_daemon_that_reloads_late_does_not_mistake_the_target_for_one_that_returned(
+    stand, key, monkeypatch, returns
+):
+    def resync():
+        daemon._jobs[Job.RESYNC].start()
+        daemon._jobs[Job.RESYNC].join(60)
+
+    def reload(*names):
+        stand.write(names, POLICY)
+        daemon.reload()
+        eventually(lambda: len(daemon.state.registry.targets()) == len(names), "it has reloaded")
+        resync()
+
+    monkeypatch.setattr(Daemon, "_schedule_periodic_jobs", lambda _: None)
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        stand.write(["billing"], POLICY)
+        revoke(stand)
+        resync()
+        reload("billing")
+        if returns:
+            reload("billing", "shop")
+    stand.write(["billing"], POLICY)
+    assert is_deleted_after(stand, key, 8) is not returns
 
 
 @pytest.mark.parametrize(("how", "days"), [("add", 1), ("add", 8), ("edit", 8)])
