@@ -156,6 +156,28 @@ def test_a_skipped_target_s_later_key_lacks_the_creator_too(stand, keys):
     assert record_of(stand, stand.value("billing"))["creator_user_id"] is None
 
 
+@pytest.mark.parametrize("flag", ["--yes", "--compromised"])
+def test_a_failed_target_s_later_key_lacks_the_creator_too(stand, keys, advance_clock, flag):
+    fault = Fault(kind=FaultKind.ERROR, method="POST", path="*/v1/keys", status=400, count=None)
+    stand.sandbox.faults.add(fault)
+    run(stand, "rotate", "billing", flag, "--drop-creator", LEAVER, "--timeout", "5s", code=1)
+    stand.sandbox.faults.clear()
+    run(stand, "rotate", "billing")
+    assert stand.value("billing") != keys["billing"]
+    assert record_of(stand, stand.value("billing"))["creator_user_id"] is None
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_creator_who_cannot_be_recorded_is_reported(stand, keys, advance_clock, is_held):
+    if is_held:
+        run(stand, "hold", "billing", "--why", "release")
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, method="POST", path="*/targets/billing", status=403, count=None)
+    )
+    output = run(stand, "rotate", "--all", "--yes", "--drop-creator", LEAVER, code=1)
+    assert ("Repeat --drop-creator" in output) is not is_held
+
+
 def test_a_customer_who_is_resumed_after_the_checklist_gets_no_key_of_the_member(stand):
     stand.write([], more=GROUP)
     import_rows(stand, f"acme,{make_key(stand, 1, creator_user_id=LEAVER, limit=20)},,active,")
