@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import islice
-from math import inf
 from typing import Any
 
 import click
@@ -25,7 +23,6 @@ from rotator.core.customers.sync import find_period_change
 from rotator.core.formatting import (
     format_configured_limit,
     format_exact_money,
-    format_limit,
     format_names,
     format_utc_day,
     short_hash,
@@ -47,8 +44,6 @@ from rotator.services.customers.update import (
     update_customers,
 )
 
-_MAX_EXPLANATIONS = 5
-
 
 def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool) -> int:
     """Update customers, print each outcome as it arrives, and return the exit code."""
@@ -62,8 +57,10 @@ def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool)
             outcomes, {target.outcome.name: target.key_location for target in result.outcomes}
         )
     else:
-        for line in islice(_describe_changes(request, result.changes), _MAX_EXPLANATIONS):
-            print_terminal_hint(line)
+        if request.settings.get("limit") == 0:  # An operator may mean no limit by 0.
+            print_terminal_hint(
+                "A limit of $0 rejects every request; `--limit unlimited` means no limit."
+            )
         _explain_resume(outcomes)
     if request.is_resume:
         _warn_of_reopened_access(group, result.changes)
@@ -132,10 +129,44 @@ def _print_update_outcome(config: Config, group: Group, target: CustomerOutcome)
     settings = target.change.settings
     if target.is_primary:
         upcoming = _describe_upcoming(group, target.change)
-        _print_outcome(config, target.outcome, settings, target.key_location, upcoming)
+        effect = _describe_effect(group, target.change)
+        _print_outcome(config, target.outcome, effect, target.key_location, upcoming)
     else:
         state = {name: value for name, value in settings.items() if name == "state"}
         _print_outcome(config, target.outcome, state, target.key_location)
+
+
+def _describe_effect(group: Group, change: CustomerChange) -> dict[str, str]:
+    """Return the changed settings as ``old -> new``, with the limit in force instead of the option.
+
+    A new schedule is shown alone, because it begins with the current value.
+    """
+    settings = change.settings
+    if change.before is not None and "state" in settings:
+        return dict(settings)
+    old = _format_settings(group, change.before or change.after)
+    new = _format_settings(group, change.after)
+    effect = {name: settings[name] for name in ("state", "plan", "policy") if name in settings}
+    effect["limit"] = f"still {new['limit']}" if change.before else new["limit"]
+    for name in effect.keys() & new.keys():
+        if is_schedule(name, settings.get(name)):
+            effect[name] = settings[name]
+        elif old[name] != new[name]:
+            effect[name] = f"{old[name]} -> {new[name]}"
+    credit = settings.get("limit")
+    if isinstance(credit, float) and is_schedule("plan", settings.get("plan")):
+        effect["prepaid limit"] = format_exact_money(credit)  # It applies once that plan begins.
+    return effect
+
+
+def _format_settings(group: Group, customer: Customer) -> dict[str, str]:
+    """Return a customer's plan, limit and policy for display. A schedule replaces its value."""
+    key = group.resolve_key_settings(customer)
+    return {
+        "plan": customer.plan or DEFAULT,
+        "limit": "not set" if key.limit is None else format_configured_limit(key),
+        "policy": customer.policy or DEFAULT,
+    } | {name: text for name, text in customer.schedules.items() if name != "state"}
 
 
 def _print_outcome(
@@ -154,7 +185,7 @@ def _print_outcome(
     if outcome.verdict is not ResultCode.DONE:
         print_failure(f"{outcome.name}: {outcome.detail}")
         return
-    changed = ", ".join(_format_setting(name, value) for name, value in settings.items())
+    changed = ", ".join(f"{name} {value}" for name, value in settings.items())
     parts = [part for part in (changed, *upcoming) if part]
     if outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
         if is_schedule("state", settings.get("state")):
@@ -172,13 +203,6 @@ def _print_outcome(
     if outcome.detail:
         parts.append(outcome.detail)
     echo(f"{outcome.name}: {'; '.join(parts)}")
-
-
-def _format_setting(name: str, value: object) -> str:
-    """Return a setting's name and value for display, with a numeric limit as money."""
-    if name == "limit" and isinstance(value, int | float):
-        value = format_exact_money(value)
-    return f"{name.replace('_', ' ')} {value}"
 
 
 def _describe_upcoming(group: Group, change: CustomerChange) -> Iterator[str]:
@@ -200,50 +224,19 @@ def _describe_increase(group: Group, change: CustomerChange) -> str:
     if before and group.effective_increase(before) and after.limit_increase is None:
         has_new_period = group.resolve_period(before) != group.resolve_period(after)
         cause = " because the period has changed" if has_new_period else ""
-        return f"the temporary increase has ended{cause}, so the limit is {limit}"
+        return f"the temporary increase has ended{cause}"
     if (increase := group.effective_increase(after)) is None:
         return ""
     day = find_period_change(group, change.customer, after, change.at)
     if day is not None and day <= increase.until:
-        return f"limit {limit} until {format_utc_day(day)}, when a plan with another period ends the temporary increase"
+        return f"the increase to {limit} lasts until {format_utc_day(day)}, when a plan with another period ends it"
     regular = format_configured_limit(
         group.resolve_key_settings(replace(after, limit_increase=None))
     )
     return (
-        f"limit {limit} until {format_utc_day(increase.until)}; from then on {regular}, "
+        f"the increase to {limit} lasts until {format_utc_day(increase.until)}; from then on {regular}, "
         "so requests will be rejected if more than that is already spent"
     )
-
-
-def _describe_changes(
-    request: CustomerUpdateRequest, changes: Iterable[CustomerChange]
-) -> Iterator[str]:
-    """Yield lines that help the operator to notice a wrong change, and to undo it."""
-    if request.is_scheduled or request.keep_scheduled_end:
-        return
-    group = request.customers.primary_group
-    for change in changes:
-        if change.error is not None:
-            continue
-        key = group.resolve_key_settings(change.after)
-        # Spell out the amount, because an operator may mean cents by 500, and no limit by 0.
-        if "limit" in request.settings and key.limit is not None and key.limit != inf:
-            zero = ", so every request is rejected; `--limit unlimited` means no limit"
-            amount = format_limit(key.limit, key.resolve_limit_reset(None))
-            yield f"{change.customer} may spend {amount}{zero if key.limit == 0 else ''}."
-        if change.before and (previous := _format_settings(group, change.before, request.settings)):
-            yield f"{change.customer} had {previous} before."
-
-
-def _format_settings(group: Group, customer: Customer, names: Collection[str]) -> str:
-    """Return the customer's values of the settings in `names`. A schedule replaces its value."""
-    values = {
-        "plan": customer.plan or DEFAULT,
-        "limit": format_configured_limit(group.resolve_key_settings(customer)),
-        "policy": customer.policy or DEFAULT,
-        **customer.schedules,
-    }
-    return ", ".join(f"{name} {value}" for name, value in values.items() if name in names)
 
 
 def _warn_of_reopened_access(group: Group, changes: Iterable[CustomerChange]) -> None:

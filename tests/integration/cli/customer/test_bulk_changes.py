@@ -44,7 +44,7 @@ def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: S
     for verb, expected in (
         (["suspend"], "is suspended: all its keys are disabled"),
         (["resume"], ": state active; "),
-        (["set", "--limit", "30"], ": limit $30; "),
+        (["set", "--limit", "30"], ": limit $20/month -> $30/month; "),
         (["end"], "is ended: all its keys are disabled"),
     ):
         before = written(stand)

@@ -342,7 +342,7 @@ def test_an_unknown_name_points_to_the_customer_list(stand: Stand) -> None:
     assert "`rotator customer list`" in stand.call("status", "acme").output
     assert "it is a group" in stand.call("rotate", "customers").output
     added = stand.call("customer", "add", "acme", "--limit", "60/month").stdout
-    assert "state active, limit $60, limit reset monthly" in " ".join(added.split())
+    assert "state active, limit $60/month;" in " ".join(added.split())
 
 
 @pytest.mark.slow

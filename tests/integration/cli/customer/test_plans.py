@@ -56,7 +56,7 @@ def test_changing_a_suspended_customers_plan_reports_both_state_and_plan(stand: 
     assert "customers/acme is suspended: all" in stand.call("customer", "suspend", "acme").stdout
     result = stand.call("customer", "set", "acme", "--plan", "pro")
     assert (
-        "customers/acme is suspended: all its keys are disabled; once it is active: plan pro"
+        "customers/acme is suspended: all its keys are disabled; once it is active: plan default -> pro, limit $20/month -> $50/month"
         in result.stdout
     )
 
@@ -76,12 +76,12 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
     result = stand.call("customer", "set", "acme", "--limit", "100", "--until", "friday")
     assert result.exit_code == 0, result.output
     output = " ".join(result.stdout.split())
-    assert "customers/acme: limit $100/month until Friday, 20" in output
+    assert "limit $50/month -> $100/month; the increase to $100/month lasts until Friday" in output
     assert "from then on $50/month, so requests will be rejected if more than that is" in output
     assert limits(stand) == {"acme": 100}
     result = stand.call("customer", "set", "acme", "--plan", "free")
     output = " ".join(result.stdout.split())
-    assert "customers/acme: plan free; limit $100/month until Friday, 20" in output
+    assert "plan pro -> free, limit still $100/month; the increase to $100/month lasts" in output
     assert "from then on $5/month" in output
     stand.call("customer", "set", "acme", "--plan", "pro")
     shown = " ".join(stand.call("status", "customers/acme").stdout.split())
@@ -381,7 +381,7 @@ def test_ending_an_increase_keeps_prepaid_credit(stand, plan):
     run(stand, "customer", "set", "acme", "--limit", "60", "--until", "2099-01-05")
     output = run(stand, "customer", "set", "acme", "--limit", "default")
     assert in_the_list(stand)["limit"] == 40
-    assert "the temporary increase has ended, so" in output
+    assert "the temporary increase has ended" in output
     assert limits(stand) == {"acme": 40 if plan == "credit" else 50}
 
 
@@ -391,8 +391,12 @@ def test_set_says_when_another_period_ends_an_increase(stand):
     patch(stand, acme={"plan": "pro until 2099-03-01 then day"})
     for options, message, limit in (
         ("--limit 100 --until 2099-02-01", r"2099-02-01[^;]*; from then on \$50/month", 100),
-        ("--plan day --from 2099-01-10", r"\$100/month until \w+, 2099-01-10.*another period", 100),
-        ("--plan day", r"ended because the period has changed, so the limit is \$1/day", 1),
+        (
+            "--plan day --from 2099-01-10",
+            r"\$100/month lasts until \w+, 2099-01-10.*another period",
+            100,
+        ),
+        ("--plan day", r"-> \$1/day; .* ended because the period has changed", 1),
     ):
         assert re.search(message, run(stand, "customer", "set", "acme", *options.split()))
         assert limits(stand) == {"acme": limit}
