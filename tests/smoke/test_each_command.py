@@ -227,6 +227,16 @@ def test_a_customer_s_key_follows_each_change(stand):
     assert change("end acme") == (50, True)
 
 
+@covers("customer refill")
+def test_a_refill_gives_the_whole_limit_again(stand):
+    stand.write([], more=GROUP)
+    run(stand, "rotator customer add acme")
+    (key,) = stand.issued()
+    stand.sandbox.account.spend(key, 15)
+    run(stand, "rotator customer refill acme")
+    assert stand.issued()[key]["limit"] == 35
+
+
 @covers("customer import", "customer list")
 def test_customers_are_imported_and_listed(stand):
     stand.write([], more=GROUP)
