@@ -83,11 +83,7 @@ class ApplicationSpending:
         """Return the budget of the workspace's own policy, or else of the default, if it is spent."""
         workspace = self.served.workspace_id
         open_to = [policy for policy in policies if workspace not in policy.opted_out_workspaces]
-        budgets = [
-            policy.budget
-            for policy in open_to
-            if workspace in policy.workspaces and not policy.is_default
-        ]
+        budgets = [policy.budget for policy in open_to if workspace in policy.workspaces]
         budgets += [policy.budget for policy in open_to if policy.is_default]
         budget = next(iter(budgets), None)
         return budget if budget and self._has_reached(budget, is_shared=False) else None

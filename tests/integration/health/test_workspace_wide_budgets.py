@@ -141,3 +141,19 @@ def test_polls_reuse_the_listing_unless_it_shows_a_spent_budget(shop, stand, pol
         assert poll(5) == (1, 1)
         fail(stand, 500)
         assert poll(5) == (1, 1), "the last listing applies"
+
+
+def test_the_budget_is_reported_although_the_workspace_s_policies_cannot_be_listed(
+    shop, stand, policy
+):
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, status=403, path="*/policies/budget", count=None)
+    )
+    shop.account.spend(shop.first, 10)
+    assert shop.run() == 1
+
+
+def test_nothing_is_listed_without_an_application(stand):
+    stand.write(())
+    run(stand, "run", "--once")
+    assert count_listings(stand) == 0

@@ -83,3 +83,11 @@ def test_low_credits_are_an_outage_once_requests_can_fail(remaining, title, is_o
     (problem,) = CreditBalance(NOW, remaining, daily_spend=10.0).report().problems
     assert title in problem.title
     assert problem.is_outage is is_outage
+
+
+@pytest.mark.parametrize(
+    ("remaining", "grants", "is_notified"), [(50.5, 50, True), (51, 50, False), (0.5, 0, False)]
+)
+def test_grants_are_notified_only_if_nothing_else_is_left(remaining, grants, is_notified):
+    alerts = CreditBalance(NOW, remaining, grants=grants).report().build_alerts()
+    assert bool(alerts["*credit grants"].alerts) is is_notified
