@@ -252,7 +252,7 @@ def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
     """Return the next reset if a console limit must not be shared until then, or else None.
 
     That is so after a leak, because a thief may have spent the limit, and after an edit of the
-    served key's lowered limit.
+    served key's lowered limit. A customer's own report of a leak must not give fresh money.
     """
     ledger = snapshot.ledger
     now = snapshot.earliest_now
@@ -271,7 +271,8 @@ def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
     is_edited = lowered and observed and now < lowered.until and lowered.is_superseded(observed)
     if lowered and is_edited and not has_budget_changed(snapshot, lowered):
         return lowered.until
-    return get_limit_period_end(reset, now) if has_leaked else None
+    is_refilled = has_leaked and snapshot.target.leaked_key is None
+    return get_limit_period_end(reset, now) if is_refilled else None
 
 
 def has_budget_changed(snapshot: Snapshot, entry: LoweredLimit) -> bool:

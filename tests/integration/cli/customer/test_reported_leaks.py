@@ -1,0 +1,179 @@
+"""A sign-up service replaces a customer's key by writing its hash into `leaked`."""
+
+from datetime import timedelta
+
+import pytest
+
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.scenarios.customers import GROUP, key_of, patch, spend
+from tests.support.scenarios.existing_keys import make_key, run
+from tests.support.stand import FIELD
+
+pytestmark = pytest.mark.usefixtures("fixed_date", "instant_sleep")
+
+
+def start(stand, *names, group=GROUP):
+    group = group.replace('policy = "standard"\n', "") + 'policy = "on-request"\nmax_ended = 3\n'
+    stand.write([], more=group)
+    patch(stand, **{name: {} for name in names})
+    stand.call("run", "--once")
+
+
+def served(stand, name="acme"):
+    return key_of(stand, name)["hash"]
+
+
+def working(stand):
+    return set(filter(stand.sandbox.account.works, stand.issued()))
+
+
+def report(stand, name="acme", key=None, **settings):
+    """Report a key, by default the served one, run rotator, and return the key's hash."""
+    key = key or served(stand, name)
+    patch(stand, **{name: {"leaked": key, **settings}})
+    stand.call("run", "--once")
+    return key
+
+
+def disable(stand, key):
+    stand.sandbox.account.update_key(
+        f"Bearer {stand.sandbox.management_key}", key, {"disabled": True}
+    )
+
+
+@pytest.mark.parametrize("names_old_key", [False, True])
+def test_a_report_revokes_all_keys_of_the_customer_once(stand, names_old_key):
+    start(stand, "acme", "beta")
+    old = served(stand)
+    run(stand, "rotate", "acme")
+    before = set(stand.issued())
+    report(stand, key=old if names_old_key else None)
+    run(stand, "run", "--once")
+    assert set(stand.issued()) - before == {served(stand)}
+    assert working(stand) == {served(stand), served(stand, "beta")}
+    run(stand, "status")
+    run(stand, "audit", "verify")
+
+
+@pytest.mark.parametrize("quarantine", ["7d", "10ms"])
+def test_a_fourth_report_waits_for_a_day(stand, advance_clock, quarantine):
+    start(stand, "acme")
+    text = stand.path.read_text().replace('policy = "on-request"', 'policy = "own"')
+    stand.path.write_text(f'{text}[policy.own]\nevery = "never"\nquarantine = "{quarantine}"\n')
+    for _ in range(3):
+        assert report(stand) not in working(stand)
+        advance_clock(timedelta(hours=1))
+    fourth = report(stand)
+    advance_clock(timedelta(hours=20))
+    run(stand, "run", "--once")
+    assert working(stand) == {fourth}
+    advance_clock(timedelta(hours=2))
+    run(stand, "run", "--once")
+    assert working(stand) == {served(stand)} != {fourth}
+
+
+@pytest.mark.parametrize(
+    ("period", "spent", "left"), [("monthly", 20, 0), ("monthly", 19, 1), ("never", 5, 15)]
+)
+def test_a_report_gives_no_fresh_money(stand, period, spent, left):
+    start(stand, "acme", group=GROUP.replace("monthly", period))
+    spend(stand, "acme", spent)
+    for _ in range(2):
+        assert report(stand) != served(stand)
+        assert key_of(stand, "acme")["limit"] == left
+
+
+def test_a_report_does_not_refill_a_limit_from_the_console(stand):
+    key = make_key(stand, limit=20, limit_reset="monthly")
+    stand.sandbox.vault.write("keys/acme", {FIELD: key})
+    start(stand, "acme", group=GROUP.partition("key =")[0])
+    spend(stand, "acme", 20)
+    assert report(stand) != served(stand)
+    assert key_of(stand, "acme")["limit"] == 0
+
+
+@pytest.mark.parametrize("state", ["suspended", "ended"])
+def test_a_stopped_customer_gets_the_new_key_only_when_resumed(stand, state):
+    start(stand, "acme")
+    leaked = report(stand, state=state)
+    assert (set(stand.issued()), working(stand)) == ({leaked}, set())
+    run(stand, "customer", "resume", "acme")
+    assert working(stand) == {served(stand)} != {leaked}
+
+
+def test_a_report_that_cannot_be_checked_does_not_delay_a_suspension(stand):
+    start(stand, "acme")
+    path = f"*/keys/{served(stand)}"
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="GET", path=path, count=None))
+    report(stand, state="suspended")
+    assert not working(stand)
+
+
+def test_a_report_lifts_no_locked_suspension(stand):
+    start(stand, "acme")
+    run(stand, "customer", "suspend", "acme", "--lock", "--yes")
+    report(stand, state="active")
+    assert not working(stand)
+
+
+def test_a_report_lifts_no_stop_in_the_console_but_revokes_an_old_key(stand):
+    start(stand, "acme")
+    old = served(stand)
+    run(stand, "rotate", "acme")
+    disable(stand, served(stand))
+    report(stand)
+    assert working(stand) == {old}
+    report(stand, key=old)
+    assert not working(stand)
+
+
+def test_a_report_does_not_replace_a_deleted_key_that_a_hold_keeps_stopped(stand):
+    start(stand, "acme")
+    key = served(stand)
+    run(stand, "hold", "acme", "--why", "fraud")
+    stand.sandbox.account.set_deleted(key)
+    report(stand, key=key)
+    assert not working(stand)
+
+
+def test_the_hash_of_another_customer_changes_no_key_and_blocks_no_setting(stand):
+    start(stand, "acme", "beta")
+    before = working(stand)
+    report(stand, key=served(stand, "beta"), limit=30)
+    assert working(stand) == before
+    assert key_of(stand, "acme")["limit"] == 30
+
+
+def test_a_key_that_another_customer_uses_is_left_alone(stand):
+    key = make_key(stand)
+    for name in ("acme", "beta"):
+        stand.sandbox.vault.write(f"keys/{name}", {FIELD: key})
+    start(stand, "acme", "beta")
+    shared = report(stand)
+    assert working(stand) == {shared}
+
+    report(stand, key="0" * 12)
+    stand.call("rotate", "acme")
+    own = report(stand)
+    assert working(stand) == {shared, served(stand)}
+    assert served(stand, "beta") == shared
+    assert served(stand) not in (own, shared)
+
+
+def test_too_many_reports_wait_for_an_operator(stand):
+    names = ("a", "b", "c", "d", "e")
+    start(stand, *names)
+    before = working(stand)
+    patch(stand, **{name: {"leaked": served(stand, name)} for name in names})
+    output = " ".join(stand.call("run", "--once").output.split())
+    assert "reports leaked keys of a, b, c, d" in output
+    assert "cut off" not in output
+    assert working(stand) == before
+
+    first = served(stand, "a")
+    run(stand, "release", "customers/a")
+    stand.call("run", "--once")
+    assert before - working(stand) == {first}
+    assert "4 customers released" in run(stand, "release", "customers")
+    run(stand, "run", "--once")
+    assert not before & working(stand)
