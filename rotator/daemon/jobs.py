@@ -61,6 +61,7 @@ class Job(Enum):
     EXPIRY = "credential expiry", Trigger.WATCH, AtShutdown.WAIT  # while a credential expires soon
     RESYNC = "resync", Trigger.RESYNC, AtShutdown.WAIT  # also after the start, reloads and outages
     KEY_RULE = "unmanaged keys", Trigger.REQUEST, AtShutdown.WAIT  # after each listing
+    THRESHOLDS = "threshold hooks", Trigger.REQUEST, AtShutdown.WAIT  # after each listing
     ACTIVITY = "activity", Trigger.REQUEST, AtShutdown.ABANDON  # after a listing, at most hourly
     CUSTOMER_WAKEUP = "customer wake-up", Trigger.REQUEST, AtShutdown.WAIT  # by `/allowances`
     USAGE = "usage", Trigger.REQUEST, AtShutdown.RUN

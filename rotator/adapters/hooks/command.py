@@ -12,12 +12,13 @@ import subprocess
 import termios
 import threading
 from base64 import b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from shutil import which
 
 from rotator.config.targets import HookTable
+from rotator.core.target import HookFacts
 from rotator.errors import CommandFailedError, TransientError
 from rotator.network.sanitize import MAX_MESSAGE_CHARS, sanitize_error
 from rotator.ports import Clock, KeyUnreadError
@@ -136,7 +137,7 @@ def _has_unread_data(pipe: int) -> bool:
     return any(unread)
 
 
-def _build_environment(facts: Mapping[str, str], path: str | None) -> dict[str, str]:
+def _build_environment(facts: HookFacts, path: str | None) -> dict[str, str]:
     """Return a command's minimal environment, with a ``ROTATOR_*`` variable for each fact."""
     environment = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
     with suppress(KeyError):  # a container's user may have no name
@@ -147,7 +148,8 @@ def _build_environment(facts: Mapping[str, str], path: str | None) -> dict[str, 
     if not environment.get("XDG_RUNTIME_DIR") and os.path.isdir(runtime):  # noqa: PTH112 - never raises
         # `systemctl --user` needs this variable, and neither `su` nor cron sets it.
         environment["XDG_RUNTIME_DIR"] = str(runtime)
-    environment |= {f"ROTATOR_{name.upper()}": value for name, value in facts.items()}
+    for name, value in facts.items():
+        environment[f"ROTATOR_{name.upper()}"] = "" if value is None else str(value)
     return environment if path is None else environment | {"PATH": path}
 
 
@@ -193,7 +195,7 @@ def _summarize_output(output: bytes, key: Secret | None) -> str:
 def run_command(
     command: tuple[str, ...],
     table: HookTable,
-    facts: Mapping[str, str],
+    facts: HookFacts,
     key: Secret | None,
     clock: Clock,
 ) -> None:

@@ -6,7 +6,7 @@ import hashlib
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -17,7 +17,15 @@ from rotator.adapters.hooks.webhook import call_webhook
 from rotator.config import SecretSource
 from rotator.config.targets import HookTable
 from rotator.core.chat_text import escape_mention_markup, escape_mentions_and_links
-from rotator.core.target import NOTIFY_HOOK, UNLOADED_HOOK, HookEvent, HookInfo, parse_customer_ref
+from rotator.core.target import (
+    NOTIFY_HOOK,
+    UNLOADED_HOOK,
+    HookEvent,
+    HookFacts,
+    HookInfo,
+    ThresholdHook,
+    parse_customer_ref,
+)
 from rotator.ports import Clock
 from rotator.secret import Secret
 
@@ -57,7 +65,7 @@ class Hook:
         """Return whether the target's name matches one of the hook's glob patterns."""
         return any(fnmatchcase(target, pattern) for pattern in self.table.targets)
 
-    def run(self, facts: Mapping[str, str], key: Secret | None = None) -> str:
+    def run(self, facts: HookFacts, key: Secret | None = None) -> str:
         """Run the hook, passing it `facts` about the event. Only a push hook is given `key`.
 
         Returns:
@@ -69,7 +77,7 @@ class Hook:
         if self.table.call == NOTIFY_HOOK and self.notify is not None:
             location = {"secret": facts["file"]} if "file" in facts else {}
             # Customers may choose their own ids. The operator's names and paths stay copyable.
-            is_customer = parse_customer_ref(facts["target"]) is not None
+            is_customer = parse_customer_ref(str(facts["target"])) is not None
             escape = escape_mentions_and_links if is_customer else escape_mention_markup
             title, text = (
                 escape(template.format_map({**facts, **location}))
@@ -114,8 +122,20 @@ class ConfiguredHooks:
 
     def find(self, target: str) -> tuple[HookInfo, ...]:
         """Return a target's hooks, in the order of the configuration, and any `UNLOADED_HOOK`."""
-        hooks = tuple(info for info, hook in self._hooks.items() if hook.applies_to(target))
+        hooks = tuple(
+            info
+            for info, hook in self._hooks.items()
+            if info.on is not HookEvent.THRESHOLD and hook.applies_to(target)
+        )
         return (*hooks, UNLOADED_HOOK) if self._has_unloaded_hook(target) else hooks
+
+    def list_threshold_hooks(self) -> tuple[ThresholdHook, ...]:
+        """Return the `threshold` hooks, which `find` leaves out."""
+        return tuple(
+            ThresholdHook(info, hook.table.at, hook.table.timeout, hook.applies_to)
+            for info, hook in self._hooks.items()
+            if info.on is HookEvent.THRESHOLD
+        )
 
     def list_other_patterns(self, target: str) -> tuple[str, ...]:
         """Return the `targets` patterns of the `published` commands that skip a target."""
@@ -127,12 +147,12 @@ class ConfiguredHooks:
             for pattern in hook.table.targets
         )
 
-    def run(self, hook: HookInfo, facts: Mapping[str, str], key: Secret | None = None) -> str:
+    def run(self, hook: HookInfo, facts: HookFacts, key: Secret | None = None) -> str:
         """Run one hook, and return a warning or "". A failure raises `TransientError`.
 
         If the secret in `facts` has a file, its path is added as the fact ``file``.
         """
-        if "secret" in facts and (file := self._locate_file(facts["secret"])) is not None:
+        if "secret" in facts and (file := self._locate_file(str(facts["secret"]))) is not None:
             facts = {**facts, "file": str(file)}
         return self._runnable[hook].run(facts, key)
 

@@ -14,6 +14,7 @@ from urllib.parse import quote, urlsplit
 from rotator import __version__
 from rotator.config import SecretSource
 from rotator.config.targets import HookTable
+from rotator.core.target import HookFacts
 from rotator.errors import ConfigurationError, TransientError
 from rotator.network.connector import TCP_NODELAY, connect
 from rotator.network.deadline import DeadlineResponse
@@ -43,7 +44,7 @@ class _HookTlsConnection(HTTPSConnection, _HookConnection):
 def call_webhook(
     url: str,
     table: HookTable,
-    facts: Mapping[str, str],
+    facts: HookFacts,
     clock: Clock,
     read_secret: Callable[[SecretSource, str], Secret],
 ) -> None:

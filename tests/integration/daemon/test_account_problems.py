@@ -112,6 +112,16 @@ def set_default_limit(stand):
     spend(stand, 1)
 
 
+def fail_a_threshold_hook(stand):
+    limit = 'key = { limit = 10, limit_reset = "monthly", notify_at = [] }'
+    configure(stand, f'{limit}\n[[hook]]\non = "threshold"\nat = [10]\ncall = ["false"]')
+    stand.call("rotate", "billing-api")
+    stand.sandbox.account.spend(stand.served(), 2)
+    for _ in range(2):
+        stand.times.shift += timedelta(minutes=20)
+        stand.call("run", "--once")
+
+
 EVERYWHERE = "notification page systemd status check"
 ROWS = {
     ProblemKind.MANAGEMENT_KEY_REJECTED: (
@@ -135,6 +145,11 @@ ROWS = {
         fail_the_rule,
         "not fully applied",
         "notification page systemd status run",
+    ),
+    ProblemKind.THRESHOLD_HOOK_FAILING: (
+        fail_a_threshold_hook,
+        "hreshold events are not delivered",
+        EVERYWHERE,
     ),
     ProblemKind.EXEMPT_BUDGET_SPENT: (
         spend_exempt_budget,

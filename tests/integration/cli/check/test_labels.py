@@ -28,8 +28,11 @@ def test_what_is_unchecked_or_not_good_is_a_note(stand, fault):
         (["published"], "`rotator deliver NAME` runs them"),
         (["before_disable"], "they run only before an old key is disabled"),
         (["published", "before_disable"], "`rotator deliver NAME` runs only the `published` hooks"),
+        (["published", "threshold"], "`rotator deliver NAME` runs only the `published` hooks"),
+        (["threshold"], "they run only when spending reaches a threshold"),
     ],
 )
 def test_deliver_is_advised_only_for_the_hooks_that_it_runs(stand, events, advice):
-    stand.write(more="".join(f'[[hook]]\non = "{event}"\ncall = ["true"]\n' for event in events))
+    hooks = "".join(f'[[hook]]\non = "{event}"\ncall = ["true"]\n' for event in events)
+    stand.write(more=hooks.replace('"threshold"', '"threshold"\nat = [80]'))
     assert f"not run by this check; {advice}" in " ".join(stand.call("check").stdout.split())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import shutil
+import tomllib
 from datetime import date
 
 import pytest
@@ -29,6 +30,15 @@ def test_removing_the_second_application_restores_the_configuration(user, restar
     assert user.config.read_text() == before
     assert f"Keeps its file {user.env}" in output
     assert ("no restart command is left" in output) is not bool(restart)
+
+
+def test_a_threshold_hook_is_no_restart_command(user):
+    user.add(user.env)
+    user.add(share_key(user), "--restart", "touch restarted")
+    name = tomllib.loads(user.config.read_text())["target"][0]["name"]
+    hook = f'[[hook]]\non = "threshold"\nat = [80]\ntargets = ["{name}"]\ncall = ["true"]\n'
+    user.config.write_text(user.config.read_text() + hook)
+    assert "no restart command is left" in user.run("remove", "../blog/.env", "--yes")
 
 
 @pytest.mark.slow

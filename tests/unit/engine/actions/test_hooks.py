@@ -25,11 +25,14 @@ TWO_ROTATIONS = timedelta(hours=26)
 """Long enough for two rotations and the deletion of the first old key."""
 
 
+KEY_EVENTS = frozenset({HookEvent.PUBLISHED, HookEvent.BEFORE_DISABLE})
+
+
 @dataclass
 class RecordingHooks:
     """Hooks that record their calls, and fail for the events in `fail`."""
 
-    on: frozenset[HookEvent] = frozenset(HookEvent)
+    on: frozenset[HookEvent] = KEY_EVENTS
     fail: frozenset[HookEvent] = frozenset()
     calls: list[tuple[HookEvent, str]] = field(default_factory=list)
 
@@ -71,7 +74,7 @@ def test_hooks_run_once_for_each_new_key_and_before_each_old_key_is_disabled() -
     assert gone
 
 
-@pytest.mark.parametrize("event", HookEvent)
+@pytest.mark.parametrize("event", sorted(KEY_EVENTS))
 def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
     hooks = RecordingHooks(fail=frozenset({event}))
     harness = harness_with(hooks)
@@ -119,7 +122,7 @@ def test_a_hook_that_always_fails_does_not_stop_rotations() -> None:
 
 
 def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
-    hooks = RecordingHooks(fail=frozenset(HookEvent))
+    hooks = RecordingHooks(fail=KEY_EVENTS)
     harness = harness_with(hooks)
     harness.run(full=True)
     leaked = harness.served_hash() or ""
