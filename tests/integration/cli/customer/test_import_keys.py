@@ -73,6 +73,11 @@ def test_a_dry_run_lists_the_lower_limits_and_the_true_first_rotation(shop):
     assert f"the last on {format_utc_day(datetime.fromisoformat(last))}" in preview
 
 
+def test_no_rotation_is_announced_without_a_schedule(shop):
+    shop.write([], more=GROUP.replace('"standard"', '"on-request"'))
+    assert "rotation" not in import_rows(shop, f"acme,{make_key(shop)}")
+
+
 def test_every_key_that_cannot_be_taken_over_is_refused_by_line_before_any_change(shop):
     shop.write(more=GROUP + PLANS)
     shop.put(applications := make_key(shop))
