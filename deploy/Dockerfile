@@ -3,7 +3,7 @@
 #   docker build -f deploy/Dockerfile -t openrouter-rotator .
 #
 # It is built in the project's root. A release gives the base's digest, the version and the commit as arguments.
-ARG BASE=docker.io/library/python:3.15.1-slim-trixie
+ARG BASE=docker.io/library/python:3.15.3-slim-trixie
 
 # ------------------------------------------------------------------ everything that only building needs
 FROM ${BASE} AS build
