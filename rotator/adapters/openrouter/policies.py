@@ -24,7 +24,13 @@ from rotator.core.keys.guardrail_policies import (
     WorkspaceWidePolicy,
 )
 from rotator.core.keys.model import IssuedKey, KeyLimit
-from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
+from rotator.errors import (
+    MissingGrantError,
+    RejectedError,
+    ServiceError,
+    TransientError,
+    UnauthorizedError,
+)
 from rotator.ports import Clock
 
 _POLICIES_PATH = "/guardrails/policies"
@@ -101,6 +107,8 @@ class PoliciesApi:
             caller = self._request(
                 "read the account's type", "/key", _parse_caller, {}, time_left()
             )
+        except MissingGrantError:
+            caller = {}
         except RejectedError, UnauthorizedError:
             return False
         if "organization_id" in caller:

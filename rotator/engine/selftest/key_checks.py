@@ -25,9 +25,10 @@ from rotator.engine.selftest.throwaway import (
     KeyCreationRejectedError,
     ThrowawayKey,
 )
-from rotator.errors import PersonalAccountError
+from rotator.errors import MissingGrantError, PersonalAccountError
 
 MAX_CREATORS = 4
+_OWN_CREATOR = "the management key"
 _NO_CREATOR_NEEDED = "a personal account has no members, so rotator sends no creator"
 
 _ROUNDING_TEST_LIMITS = (0.009, 0.007)
@@ -114,6 +115,8 @@ def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[Assumption
     """
     lookup, lookup_lag = wait_until_accepted(run, key)
     run.primary_accepted = lookup.ok
+    caller = run.management_key or lookup.data
+    run.is_personal_account = caller.get("organization_id", "missing") is None
     lags = {"readable": key.read_lag, "accepted": lookup_lag if lookup.ok else 0.0}
     for elapsed in run.calls.polls(VISIBILITY_TIMEOUT_SECONDS, interval=10.0):
         hashes = run.list_hashes()
@@ -325,7 +328,7 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
     there are more.
     """
     check, primary = SelftestCheck.KEY_CREATOR, run.require_primary()
-    if run.management_key.get("organization_id", "missing") is None:
+    if run.is_personal_account:
         raise NotApplicableError(_NO_CREATOR_NEEDED)
     if "creator_user_id" not in primary.stored:
         yield check.failed("keys have no creator_user_id field")
@@ -342,6 +345,8 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
         except KeyCreationRejectedError as error:
             if PersonalAccountError.MESSAGE in error.response.summary:
                 raise NotApplicableError(_NO_CREATOR_NEEDED) from None
+            if source == _OWN_CREATOR and MissingGrantError.MESSAGE in error.response.summary:
+                raise NotApplicableError("needs Read/write, and no key shows a creator") from None
             problems.append(f"the creator of {source} got {error.response.summary}")
             continue
         if key.stored.get("creator_user_id") != creator:
@@ -398,7 +403,7 @@ def _find_creators(run: SelftestRun) -> dict[str, str]:
             creators.setdefault(creator, f"key {short_hash(row['hash'])}")
     own = run.management_key.get("creator_user_id")
     if not creators and isinstance(own, str) and own:
-        return {own: "the management key"}  # reveals whether the listing hides creators
+        return {own: _OWN_CREATOR}  # reveals whether the listing hides creators
     return creators
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import partial
 
+from rotator.core.keys.attachments import AttachmentKind
 from rotator.core.selftest import SelftestOptions
 from rotator.engine.selftest.calls import InconclusiveError, ProbeCallRunner
 from rotator.engine.selftest.probe import JsonObject, Probe, ProbeResponse
@@ -23,6 +24,8 @@ class SelftestRun:
     Attributes:
         existing_keys: the first page of the listing before any test key was created.
         management_key: its fields in the response to ``GET /key``; empty if the call failed.
+        is_personal_account: whether ``GET /key`` has shown that there is no organization.
+        allowlist_kinds: the kinds of allowlist that the workspace uses.
         primary: the first test key. Without it, no further key is created.
         primary_accepted: whether ``GET /key`` accepted the first test key.
         spare: an enabled test key whose check is finished.
@@ -35,6 +38,8 @@ class SelftestRun:
     options: SelftestOptions
     existing_keys: tuple[JsonObject, ...]
     management_key: JsonObject = field(default_factory=dict)
+    is_personal_account: bool = False
+    allowlist_kinds: set[AttachmentKind] = field(default_factory=set)
     primary: ThrowawayKey | None = None
     primary_accepted: bool = False
     spare: ThrowawayKey | None = None

@@ -28,6 +28,7 @@ from rotator.engine.observation.discovery import find_keys_in_secret, recover_gr
 from rotator.engine.observation.ledgers import match_ledger_names, read_ledger
 from rotator.ports import LedgerStore
 from rotator.secret import Secret, SecretFields
+from rotator.services.common.account_keys import warn_about_unreplaceable_keys
 from rotator.services.common.clock import current_time
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.init.callbacks import InitConsole
@@ -192,6 +193,8 @@ def import_env_files(
             path = _find_free_path(_FIRST_TARGET_PATH, secrets, plan)
             targets = (propose_empty_target(path, DEFAULT_FIELD),)
             switchovers = (Switchover(None, (DEFAULT_FIELD,), secrets.locate_file(path)),)
+    with access.openrouter.open_issuer() as issuer:
+        warn_about_unreplaceable_keys(issuer, (new.key for new in targets), console.warn)
     instance = choose_instance(plan.installation, keys)
     initial = access.build_initial_config(request.file, request.store, instance)
     initial = access.save_credentials(initial, console.report)

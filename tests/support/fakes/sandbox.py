@@ -8,6 +8,7 @@ from typing import Any
 from rotator.adapters.openrouter.activity import _parse_row
 from rotator.adapters.openrouter.keys import KeyParser, build_create_body
 from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.grants import Grant
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
 from rotator.core.keys.model import IssuedKey, KeyLimit, KeySelfInfo, NewKeySpec, Workspace
 from rotator.errors import RejectedError
@@ -110,6 +111,9 @@ class SandboxIssuer:
     def whoami_management(self) -> KeySelfInfo:
         is_personal = self.account.organization_id is None
         return KeySelfInfo(is_management_key=True, is_personal_account=is_personal)
+
+    def probe_grant(self, grant: Grant, seconds: float) -> None:
+        """A direct call needs no grant."""
 
     def attached(
         self, kind: AttachmentKind, workspace: str | None, seconds: float, *, glance: bool = False

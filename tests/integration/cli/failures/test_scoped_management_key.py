@@ -69,4 +69,4 @@ def test_check_reports_a_read_only_management_key(stand: Stand) -> None:
     result = stand.call("check")
     assert result.exit_code == 3, result.output
     assert "it has no permission to change keys" in result.output
-    assert "create a management key that may read and write API keys" in result.output
+    assert "Read/write, or with the grant API keys (Read & Write)" in result.output

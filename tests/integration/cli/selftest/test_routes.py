@@ -10,6 +10,7 @@ import pytest
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.grants import Grant
 from rotator.core.keys.model import KeyLimit, NewKeySpec
 from rotator.core.selftest import UNTRIED_WRITE_ROUTES
 from rotator.secret import Secret
@@ -17,12 +18,15 @@ from tests.integration.cli.selftest.harness import add_key
 from tests.support.stand import Stand
 
 WITHOUT_REQUEST = {"close", "current_time", "destinations_using_key_names"}
+ONLY_PROBED_ELSEWHERE = {Grant.ANALYTICS, Grant.MEMBERS}
+"""The self-test names a creator instead of the first, and needs an organization for the second."""
 
 
 def take_routes(stand: Stand) -> set[str]:
     """Return the routes that the sandbox has seen since the last call."""
     routes = {f"{call.method} {call.path}" for call in stand.sandbox.calls.last()}
     stand.sandbox.calls.reset()
+    routes = {route for route in routes if "/00000000-" not in route}  # probes of a grant
     routes = {re.sub("[0-9a-f]{64}", "{hash}", route.replace("/api/v1", "")) for route in routes}
     return {re.sub("[0-9a-f-]{36}", "{id}", route) for route in routes}
 
@@ -49,7 +53,7 @@ def call_every_method(stand: Stand, issuer: OpenRouterIssuer) -> None:
         "get": [(new,)],
         "whoami": [(minted.secret,)],
         "whoami_management": [()],
-        "may_change_keys": [()],
+        "probe_grant": [(grant,) for grant in Grant if grant not in ONLY_PROBED_ELSEWHERE],
         "load_management_key": [()],
         "credit_totals": [()],
         "activity": [(), (new,)],

@@ -28,6 +28,7 @@ from tests.support.docs.markdown import FENCE, first_column, part
 from tests.support.network.loopback import CERTIFICATE
 from tests.support.network.obstacles import Proxy, Tls
 from tests.support.paths import ROOT
+from tests.support.scenarios.access import custom, documented_grants
 from tests.support.scenarios.delays import measured_profile
 from tests.support.stand import Stand
 
@@ -149,7 +150,7 @@ def test_by_default_only_the_free_router_is_called_and_the_plan_says_so(stand: S
         "zero_limit_blocks", "key_creator", "listing_page_size", "other_workspace_key",
     }  # fmt: skip
     assert "call openrouter/free up to 2 times" in " ".join(result.stderr.split())
-    assert "28 passed, 0 failed, 4 skipped; 7 test keys created and deleted." in result.stdout
+    assert "29 passed, 0 failed, 4 skipped; 7 test keys created and deleted." in result.stdout
     assert stand.sandbox.calls.count("openrouter", path="*/completions") == 2
     assert {key["usage"] for key in throwaway_keys(stand)} == {0}
 
@@ -407,6 +408,7 @@ def test_differences_that_a_rotation_tolerates_fail_no_check(stand: Stand) -> No
         "/workspaces*",
         "/credits",
         "/activity",
+        "/organization/members",
     ):
         reject(stand, "GET", path, 403)
     assert set(READ_CHECKS) <= checks_with(selftest(stand), "skipped")
@@ -423,8 +425,52 @@ def test_a_read_only_key_fails_and_shows_whether_check_would_notice(stand: Stand
         "management_key_lookup",
         "error_format",
         "permission_probe",
+        "grants",
         *(READ_CHECKS.keys() - {"policy_listing", "budgets"}),
     }
+
+
+@pytest.mark.organization
+@pytest.mark.parametrize("has_members_key", [False, True])
+def test_a_custom_key_fails_only_if_a_member_has_a_key(stand: Stand, has_members_key) -> None:
+    account = stand.sandbox.account
+    account._keys[key_hash(stand.sandbox.management_key)].creator_user_id = "user_ann"
+    add_key(stand, **({"creator_user_id": "user_bob"} if has_members_key else {}))
+    account.access = documented_grants()
+    report = selftest(stand, code=int(has_members_key))
+    impacts = [check["impact"] for check in report["checks"] if check["verdict"] == "fail"]
+    assert ["Read/write" in impact for impact in impacts] == [True] * has_members_key
+
+
+@pytest.mark.table
+@pytest.mark.parametrize(
+    ("access", "named"),
+    [
+        (custom(without=["Billing", "Analytics"]), "Billing"),
+        (custom(read_only=["Guardrails"]), "Guardrails (Read & Write)"),
+        (
+            custom(read_only=["BYOK provider keys", "Broadcast destinations"]),
+            "BYOK provider keys (Read & Write)",
+        ),
+        pytest.param(
+            custom(without=["Organization members"]),
+            "Organization members",
+            marks=pytest.mark.organization,
+        ),
+    ],
+)
+def test_the_grants_that_the_account_needs_and_lacks_are_named(stand: Stand, access, named) -> None:
+    stand.sandbox.account.add_list("/byok", add_key(stand))
+    stand.sandbox.account.access = access
+    result = stand.call("selftest", "--yes")
+    assert result.exit_code == 0, result.output
+    assert f"lacks these grants: {named}. " in " ".join(result.stderr.split())
+
+
+@pytest.mark.organization
+def test_a_refusal_of_the_members_in_other_words_than_the_published_fails(stand: Stand) -> None:
+    reject(stand, "GET", "/organization/members", 403)
+    assert checks_with(selftest(stand, code=1), "fail") == {"grants"}
 
 
 def test_a_key_that_is_created_without_its_limit_is_the_last_one(stand: Stand, monkeypatch) -> None:

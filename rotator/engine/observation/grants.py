@@ -1,0 +1,72 @@
+"""Finds out, without changing anything, which keys the management key could not replace."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+
+from rotator.core.keys.grants import (
+    ATTACHING_GRANTS,
+    CREATOR_ACCESS_ADVICE,
+    READ_WRITE_ADVICE,
+    Grant,
+)
+from rotator.core.keys.model import IssuedKey
+from rotator.errors import MissingGrantError, Problem, RejectedError
+from rotator.ports import KeyIssuer
+
+_TIMEOUT_SECONDS = 30.0
+
+CREATORS_HIDDEN = Problem(
+    f"the management key lacks the grant {Grant.MEMBERS}, so it cannot see a key's creator",
+    CREATOR_ACCESS_ADVICE,
+)
+_NOT_ATTRIBUTABLE = "a Custom management key cannot give a new key the old key's"
+
+
+def lacks_grant(issuer: KeyIssuer, grant: Grant, timeout: float = _TIMEOUT_SECONDS) -> bool:
+    """Return whether OpenRouter says that a grant is missing. An outage raises `ServiceError`."""
+    try:
+        issuer.probe_grant(grant, timeout)
+    except RejectedError as error:
+        return isinstance(error, MissingGrantError)
+    return False
+
+
+def find_unreplaceable_keys(
+    issuer: KeyIssuer, keys: Mapping[str, IssuedKey], may_have_creator: Collection[str]
+) -> Iterator[tuple[list[str], Problem]]:
+    """Yield each cause for which routine rotations will fail, with the names that it affects.
+
+    A missing grant for guardrails is yielded even without names, because policies need it too.
+
+    Args:
+        keys: the served keys, by the name that a message uses.
+        may_have_creator: the names whose next key must get the creator, if there is one.
+    """
+    for kind, grant in ATTACHING_GRANTS.items():
+        if not lacks_grant(issuer, grant):
+            continue
+        with suppress(RejectedError):  # A listing that may not be read is a problem of its own.
+            attached: set[str] = set()
+            for workspace in {key.workspace_id for key in keys.values()} or {None}:
+                attached.update(issuer.attached(kind, workspace, _TIMEOUT_SECONDS))
+            names = [name for name, key in keys.items() if key.hash in attached]
+            if names or not kind.is_allowlist:
+                yield names, Problem(f"the management key lacks the grant {grant}", grant.advice)
+    external = [name for name, key in keys.items() if key.external_user]
+    if not (may_have_creator or external):
+        return
+    caller = issuer.whoami_management()
+    members = [] if caller.is_personal_account else [*may_have_creator]
+    if members and lacks_grant(issuer, Grant.MEMBERS):
+        # Without Billing the account's type is unknown, but only a personal one shows creators now.
+        if hidden := [name for name in members if keys[name].creator_user_id is None]:
+            yield hidden, CREATORS_HIDDEN
+        members = []
+    members = [name for name in members if keys[name].creator_user_id]
+    if (members or external) and (caller.lacks_billing or lacks_grant(issuer, Grant.ANALYTICS)):
+        if members:
+            yield members, Problem(f"{_NOT_ATTRIBUTABLE} creator", CREATOR_ACCESS_ADVICE)
+        if external:
+            yield external, Problem(f"{_NOT_ATTRIBUTABLE} external user", READ_WRITE_ADVICE)

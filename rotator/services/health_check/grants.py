@@ -1,0 +1,48 @@
+"""The check of the management key's access level and grants."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from rotator.core.formatting import format_names
+from rotator.core.keys.grants import Grant
+from rotator.engine.observation.grants import find_unreplaceable_keys, lacks_grant
+from rotator.errors import ServiceError
+from rotator.services.health_check.result import CheckResult
+from rotator.services.status.permissions import list_guardrail_dependents
+from rotator.services.status.report import StatusRow
+from rotator.wiring import Runtime
+
+_PURPOSES = {
+    Grant.ACTIVITY: "see an old key's free requests, or spending by day and model",
+    Grant.WORKSPACES: "find the keys in every workspace",
+    Grant.BUDGETS: "notice a workspace's spent budget",
+    Grant.MEMBERS: "see whether a member of an organization owns a key",
+}
+"""The grants that no other check reports, and without which rotator still works."""
+
+
+def check_grants(runtime: Runtime, rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
+    """Fail if a served key cannot be replaced, and note each optional grant that is missing."""
+    issuer = runtime.issuer
+    keys = {}
+    may_have_creator: dict[str, None] = {}
+    for row in rows:
+        if row.served_key is not None:
+            keys[row.target.name] = row.served_key
+            served = row.view.ledger.served if row.view.ledger is not None else None
+            if row.target.key.inherit_creator and (served is None or served.may_have_creator):
+                may_have_creator[row.target.name] = None
+    try:
+        for names, problem in find_unreplaceable_keys(issuer, keys, may_have_creator):
+            if names or list_guardrail_dependents(runtime.config):
+                subject = format_names(names) if names else "restricted keys"
+                detail = f"routine rotations of {subject} fail, because {problem.cause}"
+                yield CheckResult("rotation", not names, detail, problem.advice, warning=not names)
+        for grant, purpose in _PURPOSES.items():
+            if lacks_grant(issuer, grant) and not (
+                grant is Grant.MEMBERS and issuer.whoami_management().is_personal_account
+            ):
+                yield CheckResult("grants", True, f"rotator cannot {purpose}", grant.advice)
+    except ServiceError as error:
+        yield CheckResult("grants", True, f"not checked: {error.summary}", "try again later")
