@@ -1,15 +1,19 @@
-"""A small web application that gives each customer an OpenRouter key.
+"""A small web application that gives each customer an OpenRouter key, without an operator.
+
+Customers sign up, see their spending, get a warning near their limit, replace their key and upgrade.
 
 Requires Vault, fastapi, httpx and jinja2. Run it with:
 
-VAULT_ADDR=… VAULT_TOKEN=… ALLOWANCES_TOKEN=… uvicorn sign_up:app
+VAULT_ADDR=… VAULT_TOKEN=… ALLOWANCES_TOKEN=… HOOK_SECRET=… uvicorn sign_up:app
 
 See `rotator docs customers` for the group and its plans, `rotator docs customer-signup` for the two
-Vault policies that VAULT_TOKEN needs, and for ALLOWANCES_TOKEN.
+Vault policies that VAULT_TOKEN needs, for ALLOWANCES_TOKEN, and for the threshold hook that calls
+/rotator with HOOK_SECRET. Customers can copy their keys here, so use `policy = "on-request"`.
 """
 
 import asyncio
 import hashlib
+import hmac
 import logging
 import os
 import secrets
@@ -59,6 +63,10 @@ PAGE = Environment(autoescape=True).from_string("""<!doctype html>
     <label>Your question <input name="question" required></label> <button>Ask</button></form>
   {% if answer %}<blockquote>{{ question }}</blockquote><p id="answer">{{ answer }}</p>{% endif %}
   {% if notice %}<p id="notice">{{ notice }}</p>{% endif %}
+  {% for message in customer.inbox %}<p class="message">{{ message }}</p>{% endfor %}
+  <details><summary>Your API key</summary><p><code>{{ customer.key }}</code></p>
+    <form method="post" action="/new-key"><input type="hidden" name="key" value="{{ customer.key_hash }}">
+      <button>New key</button> The key above will stop working.</form></details>
   <p>Your plan: {{ customer.plan }}.
     {% if left and left.limit is number %}Left: ${{ "%.2f" % ([left.limit - left.spent, 0] | max) }}
       {%- if left.until %} until {{ left.until[:10] }}{% endif %}.{% endif %}</p>
@@ -72,6 +80,8 @@ PAGE = Environment(autoescape=True).from_string("""<!doctype html>
 NOTICES = {
     "entry_refused": "We could not apply your last request. Please contact us.",
     "stop_deferred": "Your cancellation or downgrade is waiting for our confirmation.",
+    "being_replaced": "Your new key is being prepared. Reload this page in a moment.",
+    "replacement_deferred": "Your new key is delayed. Until it is ready, your old key still works.",
     "suspended": "Your account is suspended. Please contact us.",
     "ended": "Your account is closed. To return, sign up again.",
     "limit_spent": "Your plan is used up.",
@@ -88,6 +98,11 @@ class Customer:
     # visitor could enter another customer's login.
     login: str = field(default_factory=lambda: f"auth0|{secrets.token_hex(8)}")
     list_version: int = 0  # the version of the customer list that our last write created
+    inbox: list[str] = field(default_factory=list)  # in production, send emails
+
+    @property
+    def key_hash(self) -> str:
+        return hashlib.sha256(self.key.encode()).hexdigest()
 
     @property
     def id(self) -> str:
@@ -96,6 +111,7 @@ class Customer:
 
 
 customers: dict[str, Customer] = {}  # by session id; use your database in production
+handled_events: set[str] = set()  # in production, a unique column in your database
 log = logging.getLogger("uvicorn.error")
 app = FastAPI()
 Session = Annotated[str, Cookie()]
@@ -117,7 +133,7 @@ Form = Annotated[dict[str, str], Depends(sent)]
 
 
 def page(status: int = 200, **shown: object) -> Response:
-    return HTMLResponse(PAGE.render(shown), status)
+    return HTMLResponse(PAGE.render(shown), status, {"Cache-Control": "no-store"})  # it has a key
 
 
 @app.exception_handler(httpx.HTTPError)
@@ -126,12 +142,12 @@ async def away(request: Request, error: httpx.HTTPError) -> Response:
     return page(503, problem="Please try again in a minute.")
 
 
-async def save(customer: Customer, plan: str, **settings: str) -> None:
-    """Write a customer's plan to the customer list in Vault. The write is safe to repeat.
+async def save(customer: Customer, **settings: str) -> None:
+    """Write a customer's settings to the customer list in Vault. The write is safe to repeat.
 
     Vault accepts any entry. Only `read_status` shows whether rotator has accepted it too.
     """
-    change: dict[str, object] = {"data": {customer.id: {"plan": plan, **settings}}}
+    change: dict[str, object] = {"data": {customer.id: settings}}
     merge = {"Content-Type": "application/merge-patch+json"}
     while (answer := await vault.patch("/data/customers", json=change, headers=merge)).is_error:
         if answer.status_code != 400 or "check-and-set" not in answer.text:
@@ -139,7 +155,7 @@ async def save(customer: Customer, plan: str, **settings: str) -> None:
         # Vault requires check-and-set, or another write came first. Retry with the current version.
         current = (await vault.get("/metadata/customers")).raise_for_status().json()["data"]
         change["options"] = {"cas": current["current_version"]}
-    customer.plan = plan
+    customer.plan = settings.get("plan", customer.plan)
     customer.list_version = answer.json()["data"]["version"]
     # Make rotator apply the write now. If this request fails, rotator's next poll applies it.
     try:
@@ -186,13 +202,13 @@ async def read_status(customer: Customer) -> dict[str, Any]:
 async def let_return(customer: Customer) -> None:
     """Reactivate a customer who has ended, unless the list has a more recent suspension."""
     customer.key = ""
-    await save(customer, "free")  # The status that reflects this write is up to date.
+    await save(customer, plan="free")  # The status that reflects this write is up to date.
     for _ in range(60):
         if "pending" not in (status := await read_status(customer)):
             break
         await asyncio.sleep(1)
     if (status.get("problem") or {}).get("reason") == "ended":
-        await save(customer, "free", state="active")
+        await save(customer, plan="free", state="active")
 
 
 @app.post("/sign-up")
@@ -202,7 +218,7 @@ async def sign_up(request: Request, form: Form, session: Session = "") -> Respon
     if (await read_status(customer)).get("state") == "ended":
         await let_return(customer)
     else:  # Omit `state`, so that a suspended customer stays suspended.
-        await save(customer, customer.plan)
+        await save(customer, plan=customer.plan)
     customers[session := secrets.token_urlsafe()] = customer
     answer = page(202, customer=customer)
     https = request.url.scheme == "https"
@@ -222,7 +238,8 @@ async def account(session: Session = "") -> Response:
     if reason == "ended":
         return page(notice=notice)
     # Wait for rotator, because the secret may still have a returning customer's disabled key.
-    if not (customer.key or "pending" in status or reason == "being_created"):
+    is_current = customer.key and status.get("key") in (None, customer.key_hash)
+    if not (is_current or "pending" in status or reason == "being_created"):
         await read_key(customer)
     code = 200 if customer.key or notice else 202
     return page(code, customer=customer, left=status, notice=notice)
@@ -245,10 +262,37 @@ async def ask(customer: SignedIn, form: Form) -> Response:
     return page(customer=customer, question=question["content"], answer=said, left=status)
 
 
+@app.post("/new-key")
+async def new_key(customer: SignedIn, form: Form) -> Response:
+    """Replace the key that the page showed, so that a second click does not replace the new key."""
+    if await read_key(customer) and form.get("key") == customer.key_hash:
+        await save(customer, leaked=customer.key_hash)
+    return RedirectResponse("/", 303)
+
+
+@app.post("/rotator")
+async def receive_threshold(request: Request) -> Response:
+    """Warn a customer who has passed a share of the limit. rotator repeats the event until a 2xx."""
+    secret = os.environ["HOOK_SECRET"].encode()
+    signature = f"sha256={hmac.new(secret, await request.body(), 'sha256').hexdigest()}"
+    received = request.headers.get("X-Rotator-Signature", "")
+    if not hmac.compare_digest(signature.encode(), received.encode()):
+        return Response(status_code=401)
+    event = await request.json()
+    customer = next((one for one in customers.values() if one.id == event["member"]), None)
+    if customer is not None and event["id"] not in handled_events:  # An event can arrive twice.
+        handled_events.add(event["id"])
+        customer.inbox.append(
+            f"You have used {event['percent']}% of your plan: "
+            f"${event['spent']:.2f} of ${event['limit']:.2f}."
+        )
+    return Response(status_code=204)
+
+
 @app.post("/upgrade")
 async def upgrade(customer: SignedIn) -> Response:
     # In production, collect the payment first. Take the plan from the payment, not the request.
-    await save(customer, "pro")
+    await save(customer, plan="pro")
     return RedirectResponse("/", 303)
 
 
@@ -256,5 +300,5 @@ async def upgrade(customer: SignedIn) -> Response:
 async def cancel(customer: SignedIn) -> Response:
     if customer.plan == "pro":  # paid until the end of the month, at midnight UTC
         next_month = (datetime.now(UTC).replace(day=1) + timedelta(days=32)).replace(day=1)
-        await save(customer, f"pro until {next_month:%Y-%m-%d} then free")
+        await save(customer, plan=f"pro until {next_month:%Y-%m-%d} then free")
     return RedirectResponse("/", 303)

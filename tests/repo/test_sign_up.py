@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import hmac
+import json
 import os
 import re
 import subprocess
@@ -184,6 +186,79 @@ def test_the_examples_report_problems_and_let_only_an_ended_customer_return(
     assert "rejects ALLOWANCES_TOKEN" in run_script("beta").stderr
     monkeypatch.setenv("ROTATOR_URL", f"http://127.0.0.1:{port}/elsewhere")
     assert "does not serve /allowances" in run_script("beta").stderr
+
+
+@pytest.mark.slow
+def test_the_shop_takes_a_customer_through_thresholds_a_new_key_and_an_upgrade(stand, real_vault):
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    mount = uuid.uuid4().hex
+    admin.sys.enable_secrets_engine("kv", path=mount, options={"version": "2"})
+    group = (GROUP + PLANS).replace('"secret/', f'"{mount}/').replace('"standard"', '"on-request"')
+    stand.environment |= {
+        "STAND_VAULT_TOKEN": real_vault.root_token,
+        "ALLOWANCES_TOKEN": "made-up",
+        "HOOK_SECRET": "shared",
+    }
+    stand.write([], more=group, vault=real_vault.address)
+    reading = f'path "{mount}/data/customer-keys/+" {{ capabilities = ["read"] }}'
+    policy = stand.call("vault-policy", "--sign-up", "customers").stdout + reading
+    admin.sys.create_or_update_policy(mount, policy)
+    token = admin.auth.token.create(policies=[mount])["auth"]["client_token"]
+    environment = {"ALLOWANCES_TOKEN": "made-up", "HOOK_SECRET": "shared", "ROTATOR_URL": ""}
+    with (
+        shop(VAULT_ADDR=real_vault.address, VAULT_TOKEN=token, **environment) as (module, address),
+        httpx.Client(base_url=address, timeout=60, follow_redirects=True) as visitor,
+    ):
+        (hook,) = re.findall(r"^```toml\n(\[\[hook\]\][^`]*)^```$", page(), re.MULTILINE)
+        hook = hook.replace("https://app.example.com", address)
+        hook = re.sub(r"\{ file = .* \}", '{ env = "HOOK_SECRET" }', hook)
+        http = table(more='allowances = { env = "ALLOWANCES_TOKEN" }')
+        stand.write([], daemon='watch = "1s"', more=http + group + hook, vault=real_vault.address)
+        stand.path.write_text(stand.path.read_text().replace("secret/rotator", f"{mount}/rotator"))
+        _, port = serving(stand)
+        module.rotator.base_url = f"http://127.0.0.1:{port}"
+        module.rotator.timeout = 60
+        module.vault.base_url = f"{real_vault.address}/v1/{mount}"
+        eventually(lambda: has_list(admin, mount), "customers can be added")
+        sign_up_with_shop(module, visitor, "Acme")
+        (customer,) = module.customers.values()
+        first = customer.key_hash
+
+        for amount, warning in ((6, "80% of your plan: $6.00 of $7.00"), (1, "100% of your plan")):
+            stand.sandbox.account.spend(first, amount)
+            eventually(lambda text=warning: text in visitor.get("/").text, warning)
+
+        for _ in range(2):  # a double click
+            visitor.post("/new-key", data={"key": first})
+        eventually(lambda: first not in visitor.get("/").text, "the page has the new key")
+        eventually(partial(is_disabled, stand, first), "the old key is revoked")
+        assert stand.issued().keys() == {first, customer.key_hash}
+        assert stand.issued()[customer.key_hash]["limit"] == 0, "a new key brings no money"
+
+        visitor.post("/upgrade")
+        eventually(lambda: stand.issued()[customer.key_hash]["limit"] > 0, "the upgrade applies")
+        assert len(customer.inbox) == 2
+    admin.adapter.close()
+
+
+def has_list(admin, mount):
+    return admin.read(f"{mount}/metadata/customers") is not None
+
+
+def test_the_shop_checks_a_threshold_s_signature_and_ignores_a_repeated_id():
+    def post(event_id, secret):
+        event = {"id": event_id, "member": customer.id, "percent": 80, "spent": 6, "limit": 7}
+        body = json.dumps(event).encode()
+        signature = f"sha256={hmac.new(secret, body, 'sha256').hexdigest()}"
+        headers = {"X-Rotator-Signature": signature}
+        return httpx.post(f"{address}/rotator", content=body, headers=headers).status_code
+
+    unused = {"VAULT_ADDR": "http://127.0.0.1:9", "VAULT_TOKEN": "unused"}
+    with shop(HOOK_SECRET="shared", **unused) as (module, address):
+        customer = module.customers["session"] = module.Customer("Acme")
+        assert [post("a", b"forged"), len(customer.inbox)] == [401, 0]
+        assert [post("a", b"shared"), post("a", b"shared"), len(customer.inbox)] == [204, 204, 1]
+        assert [post("b", b"shared"), len(customer.inbox)] == [204, 2]
 
 
 def test_the_script_explains_a_write_that_vault_rejects(
