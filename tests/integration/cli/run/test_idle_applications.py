@@ -133,3 +133,24 @@ def test_no_view_calls_a_stopped_key_blocked(stand, receiver, pager, is_deleted,
         without_history = "".join(line for line in lines if " UTC  " not in line)
         assert "blocked" not in without_history, view
         assert "enabled" not in without_history, view
+
+
+@pytest.mark.parametrize("has_switched", [False, True])
+def test_a_check_is_no_proof_that_a_free_application_has_switched(stand, has_switched):
+    def call(key):
+        stand.times.advance(DAY)
+        stand.sandbox.account.complete(f"Bearer {key}", {"model": "sandbox/echo:free"})
+
+    stand.sandbox.account.deviations.key_lookup_counts_as_use = True
+    stand.write(["shop"], POLICY)
+    cached = stand.make_key()
+    stand.put(cached, "shop")
+    call(cached)
+    assert stand.call("rotate", "shop", "--yes").exit_code == 0
+    if has_switched:
+        call(stand.value("shop"))
+    stand.times.advance(DAY)
+    assert stand.call("check").exit_code == 0
+    stand.times.advance(5 * DAY)
+    stand.call("run", "--once")
+    assert stand.issued()[key_hash(cached)]["disabled"] is has_switched
