@@ -77,3 +77,12 @@ def test_a_secret_that_was_readable_stops_the_rule_and_is_reported_immediately(
     (message,) = receiver.messages
     assert "shop: rotator cannot use its secret" in message["body"]
     assert "cannot tell which keys belong to targets" in message["body"]
+
+
+def test_a_renamed_target_is_reported_immediately(stand, configure, receiver):
+    configure("billing")
+    run_after(stand, 0, code=0)
+    stand.path.write_text(stand.path.read_text().replace('name = "billing"', 'name = "bills"'))
+    run_after(stand, 0, code=1)
+    (message,) = receiver.messages
+    assert "needs create on secret/data/rotator/targets/bills" in message["body"]
