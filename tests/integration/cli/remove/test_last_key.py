@@ -139,3 +139,16 @@ def test_the_service_returns_with_its_limit_and_without_a_warning(stand, key, ho
     assert stand.sandbox.account.works(stand.served("shop"))
     assert stand.issued()[stand.served("shop")]["limit"] == 20
     assert stand.document("status")["incidents"] == []
+
+
+def test_a_daemon_deletes_the_key_of_a_target_that_was_removed_before_its_revocation(
+    stand, key, monkeypatch
+):
+    monkeypatch.setattr(Daemon, "_schedule_periodic_jobs", lambda _: None)
+    run(stand, "remove", "shop", "--yes")
+    with running(stand) as daemon:
+        wait_until_resynced(daemon)
+        revoke(stand)
+        stand.times.advance(timedelta(days=8))
+        daemon._jobs[Job.RESYNC].start()
+        eventually(lambda: stand.issued()[key]["deleted"], "the key is deleted")

@@ -299,3 +299,12 @@ def test_a_record_that_cannot_be_read_gives_no_incomplete_invoice(shop):
     shop.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/spend/customers-*", count=None))
     result = shop.call("spend", "--last-month", "--by", "customer", "--csv")
     assert (result.exit_code, result.stdout) == (1, "")
+
+
+def test_a_run_leaves_the_roster_alone_once_the_month_is_recorded(shop):
+    end_month(shop)
+    run(shop, "run", "--once")
+    before = shop.sandbox.vault.read("rotator/groups/customers/secret/customers")
+    run(shop, "run", "--once")
+    assert shop.sandbox.vault.read("rotator/groups/customers/secret/customers") == before
+    assert "month_ends" not in before["data"]

@@ -112,3 +112,14 @@ def test_a_pending_key_that_has_leaked_from_a_target_that_copied_it_is_replaced(
     harness.clock.advance(timedelta(minutes=10))
     harness.run()
     assert_replaced(harness, key)
+
+
+def test_the_delivery_of_a_new_key_reads_no_other_ledger(harness):
+    rotate_key(operation(start_search(harness), SEARCH), OperatorRequest())
+    ledgers = harness.context.ledgers
+    names = []
+    read = ledgers.read
+    ledgers.read = lambda name, *version: names.append(name) or read(name, *version)
+    rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest())
+    assert list_written_keys(harness) == {harness.served_hash()}
+    assert ("targets/app" in names, "targets/search" in names) == (True, False)
