@@ -96,6 +96,7 @@ def test_without_an_event_nothing_is_written():
     backend.spent["a"] = 1.0
     backend.poll()
     assert read_thresholds(backend.context).version == 0
+    assert backend.problems() == []
 
 
 def test_10000_customers_fit_and_a_poll_without_an_event_costs_one_request():
@@ -206,6 +207,14 @@ def test_a_failure_ends_when_no_event_is_due():
 def test_figures_of_a_past_period_cause_no_event():
     backend = Backend("a", reset="daily")
     assert backend.poll(24 * 60, listed_at=backend.clock.now()) == []
+
+
+def test_the_records_of_a_past_period_are_dropped():
+    backend = Backend("yesterday", reset="daily")
+    backend.poll()
+    backend.spent = {"today": 2.0}
+    backend.poll(24 * 60)
+    assert list(read_thresholds(backend.context).select(backend.hooks[0])) == ["today"]
 
 
 def test_only_records_that_nobody_renews_are_dropped():
