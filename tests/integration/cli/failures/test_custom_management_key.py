@@ -70,6 +70,24 @@ def test_reading_guardrails_is_only_a_warning_while_no_key_has_one(stand):
     assert "Guardrails" not in output(stand, "check", "--strict")
 
 
+def test_check_finds_an_allowlist_in_another_workspace(stand):
+    account = stand.sandbox.account
+    workspace = account.add_workspace("Other", "other")
+    account.add_list("/byok", adopt(stand, workspace_id=workspace), workspace=workspace)
+    account.access = documented_grants(uses_allowlists=False)
+    output(stand, "run", "--once")
+    assert "BYOK provider keys (Read & Write)" in output(stand, "check", code=1)
+
+
+def test_a_key_without_billing_is_known_to_be_custom_and_cannot_keep_an_external_user(stand):
+    adopt(stand, external={"user": "c-7"})
+    stand.path.write_text(f"{stand.path.read_text()}key.inherit_creator = false\n")
+    stand.sandbox.account.access = custom(without=["Billing"])
+    output(stand, "run", "--once")
+    assert "old key's external user" in output(stand, "check", code=1)
+    assert "access level Read/write" in output(stand, "rotate", "app", code=1)
+
+
 def test_check_says_if_an_outage_kept_it_from_checking_the_grants(stand):
     output(stand, "run", "--once")
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/members", count=None))
@@ -163,6 +181,13 @@ def test_only_an_outage_of_the_members_delays_a_routine_rotation_and_none_a_leak
     assert "creator" not in output(stand, *EMERGENCY)
 
 
+@pytest.mark.organization
+def test_a_visible_creator_needs_no_request_for_the_members(stand):
+    adopt(stand, creator_user_id="user_ann")
+    output(stand, "rotate", "app")
+    assert not stand.sandbox.calls.count("openrouter", "GET", "*/members")
+
+
 @pytest.mark.parametrize(
     "deviation",
     [None, "own_lookup_needs_no_grant", "account_type_checked_before_grant", "creator_hidden"],
@@ -178,6 +203,9 @@ def test_a_personal_account_without_billing_keeps_rotating(stand, deviation):
     account.set_deleted(deleted := stand.served("app"))
     stand.call("run", "--once")
     assert stand.served("app") != deleted
+    stand.sandbox.vault.write("apps/app", {"other": "field"})
+    stand.call("run", "--once")
+    assert account.works(stand.served("app"))
     assert "creator" not in output(stand, "status", "app")
     if deviation != "creator_hidden":
         assert "rejected" not in output(stand, "check")
