@@ -49,6 +49,20 @@ def test_a_customer_gets_the_whole_limit_back(stand):
     assert (stand.call("uninstall", "--yes").exit_code, limits(stand)) == (0, [20, 20])
 
 
+@pytest.mark.parametrize(("is_stopped", "expected"), [(False, [20, 20]), (True, [0, 20])])
+def test_a_customer_s_remainder_is_raised_but_not_a_console_stop(stand, is_stopped, expected):
+    stand.write([], more=GROUP)
+    patch(stand, acme={})
+    stand.call("run", "--once")
+    stand.sandbox.account.spend(key_of(stand, "acme")["hash"], 15)
+    stand.call("rotate", "acme")
+    assert limits(stand) == [5, 20]
+    if is_stopped:
+        bearer = f"Bearer {stand.sandbox.management_key}"
+        stand.sandbox.account.update_key(bearer, key_of(stand, "acme")["hash"], {"limit": 0})
+    assert (stand.call("uninstall", "--yes").exit_code, limits(stand)) == (0, expected)
+
+
 def test_the_keys_of_a_target_that_the_configuration_lacks_get_their_limit_back(stopped):
     stopped.write(["shop"])
     assert (stopped.call("uninstall", "--yes").exit_code, limits(stopped)) == (0, [20, 20])
