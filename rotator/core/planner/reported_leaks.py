@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from rotator.core.ledger.console_limits import read_shared_limit
 from rotator.core.ledger.edits import MarkCompromised, MarkKeyCompromised
 from rotator.core.ledger.model import Ledger, RemovalMode, TrackedKey
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
@@ -25,7 +26,7 @@ def plan_reported_leak(snapshot: Snapshot) -> Plan | None:
     reported = find_reported_key(snapshot.target, ledger)
     if reported is None or not snapshot.target.is_configured or not snapshot.may_read_values:
         return None
-    if snapshot.request is not None or find_deferral_end(ledger, snapshot.now):
+    if snapshot.request is not None or find_deferral_end(snapshot.target, ledger, snapshot.now):
         return None
     protected = {key.hash for key in ledger.list_tracked_keys()} & snapshot.served_by_peers.keys()
     if (served := ledger.served) is not None and not served.disable_claimed:
@@ -57,8 +58,12 @@ def find_reported_key(target: Target, ledger: Ledger) -> TrackedKey | None:
     return next((key for key in unmarked if key.hash.startswith(prefix)), None)
 
 
-def find_deferral_end(ledger: Ledger, now: datetime) -> datetime | None:
-    """Return until when a report waits because of the last day's leaks, or None if it does not."""
+def find_deferral_end(target: Target, ledger: Ledger, now: datetime) -> datetime | None:
+    """Return until when a report waits, so that it gives no fresh money, or None if it does not."""
+    # While the keys do not share a console limit, each new key could spend all of it again.
+    shared = read_shared_limit(ledger) if target.key.limit is None else None
+    if shared is not None and now < (shared.suspended_until or now):
+        return shared.suspended_until
     leaked = (key for key in (*ledger.retiring, *ledger.deleted) if key.compromised)
     ends = sorted(end for key in leaked if (end := key.since + timedelta(days=1)) > now)
     return ends[-_MAX_DAILY_REPLACEMENTS] if len(ends) >= _MAX_DAILY_REPLACEMENTS else None

@@ -83,13 +83,43 @@ def test_a_report_gives_no_fresh_money(stand, period, spent, left):
         assert key_of(stand, "acme")["limit"] == left
 
 
-def test_a_report_does_not_refill_a_limit_from_the_console(stand):
+def start_with_console_limit(stand):
     key = make_key(stand, limit=20, limit_reset="monthly")
     stand.sandbox.vault.write("keys/acme", {FIELD: key})
     start(stand, "acme", group=GROUP.partition("key =")[0])
+
+
+def test_a_report_does_not_refill_a_limit_from_the_console(stand, advance_clock):
+    start_with_console_limit(stand)
     spend(stand, "acme", 20)
     assert report(stand) != served(stand)
     assert key_of(stand, "acme")["limit"] == 0
+
+    # After an operator's top-up, the keys do not share the limit until the reset.
+    bearer = f"Bearer {stand.sandbox.management_key}"
+    stand.sandbox.account.update_key(bearer, served(stand), {"limit": 5})
+    stand.call("run", "--once")
+    spend(stand, "acme", 5)
+    leaked = report(stand)
+    assert leaked == served(stand)
+    advance_clock(timedelta(days=17))
+    stand.call("run", "--once")
+    assert working(stand) == {served(stand)} != {leaked}
+
+
+@pytest.mark.parametrize("is_configured", [True, False])
+def test_a_report_after_an_operator_s_leak_response_waits_unless_the_limit_is_configured(
+    stand, is_configured
+):
+    if is_configured:
+        start(stand, "acme")
+    else:
+        start_with_console_limit(stand)
+    run(stand, "rotate", "acme", "--compromised", "--yes")
+    stand.call("run", "--once")
+    spend(stand, "acme", 20)
+    assert (report(stand) != served(stand)) is is_configured
+    assert key_of(stand, "acme")["limit_remaining"] == 0
 
 
 @pytest.mark.parametrize("state", ["suspended", "ended"])
