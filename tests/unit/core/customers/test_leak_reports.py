@@ -43,6 +43,13 @@ def test_the_reports_of_a_day_count_together():
     assert (len(accepted(later)), later.deferred_leaks) == (4, ())
 
 
+def test_the_old_reports_that_a_new_group_finds_in_the_list_are_not_counted():
+    result = sync_in_order(reporting(10))
+    assert (len(accepted(result)), result.deferred_leaks) == (10, ())
+    later = sync_roster(GROUP, result.roster, reporting(13), NOW)
+    assert (len(accepted(later)), later.deferred_leaks) == (13, ())
+
+
 def test_a_second_report_does_not_wait_for_those_of_other_customers():
     result = sync_in_order(MANY, reporting(3), reporting(4, "f" * 12))
     assert (set(accepted(result).values()), result.deferred_leaks) == ({"f" * 12}, ("c3",))
