@@ -2,9 +2,12 @@
 
 Customers sign up, see their spending, get a warning near their limit, replace their key and upgrade.
 
-Requires Vault, fastapi, httpx and jinja2. Run it with:
+Requires Vault, fastapi, httpx, jinja2 and uvicorn. Run it with:
 
 VAULT_ADDR=… VAULT_TOKEN=… ALLOWANCES_TOKEN=… HOOK_SECRET=… uvicorn sign_up:app
+
+With `rotator sandbox`, set OPENROUTER_URL to the address that it prints, because the default is the
+real OpenRouter. If the daemon does not listen on 127.0.0.1:9464, set ROTATOR_URL.
 
 See `rotator docs customers` for the group and its plans, `rotator docs customer-signup` for the two
 Vault policies that VAULT_TOKEN needs, for ALLOWANCES_TOKEN, and for the threshold hook that calls
@@ -79,7 +82,7 @@ PAGE = Environment(autoescape=True).from_string("""<!doctype html>
 # What a customer reads for each of rotator's reason codes. rotator's own message is for your log.
 NOTICES = {
     "entry_refused": "We could not apply your last request. Please contact us.",
-    "stop_deferred": "Your cancellation or downgrade is waiting for our confirmation.",
+    "stop_deferred": "Your cancellation, downgrade or new key is waiting for our confirmation.",
     "being_replaced": "Your new key is being prepared. Reload this page in a moment.",
     "replacement_deferred": "Your new key is delayed. Until it is ready, your old key still works.",
     "suspended": "Your account is suspended. Please contact us.",
