@@ -30,11 +30,12 @@ def read_credit(issuer: KeyIssuer, clock: Clock, context: Context | None) -> Cre
         ServiceError: the request to OpenRouter failed.
     """
     totals = issuer.credit_totals()
-    credit = totals.to_balance(clock.now())
+    readings = read_credit_readings(context) if context is not None else ()
+    credit = totals.to_balance(clock.now(), readings)
     if credit is None or context is None:
         return credit
     current = CreditReading(credit.observed_at, totals.used, totals.grant_used)
-    return _forecast(context, credit, current, add_reading(read_credit_readings(context), current))
+    return _forecast(context, credit, current, add_reading(readings, current))
 
 
 def _forecast(
@@ -57,7 +58,8 @@ def poll_credit(context: Context) -> CreditBalance | None:
     from rotator.events import AccountCredit, Phase, Result
 
     totals = context.issuer.credit_totals()
-    if (credit := totals.to_balance(context.clock.now())) is None:
+    readings = () if totals.bought or totals.granted else read_credit_readings(context)
+    if (credit := totals.to_balance(context.clock.now(), readings)) is None:
         return None
     current = CreditReading(credit.observed_at, totals.used, totals.grant_used)
     credit = _forecast(context, credit, current, record_credit_reading(context, current))

@@ -55,3 +55,17 @@ def test_a_grant_is_forecast_and_its_end_pages(stand, run):
     assert [run(10) for _ in range(3)] == [[ONLY_GRANTS], [], []]
     assert run(10) == [("warning", "the account's credits will run out within a week")]
     assert run(61) == [("failure", "the account's credits are exhausted")]
+
+
+@pytest.mark.parametrize("is_invoiced", [False, True])
+def test_the_end_of_a_grant_pages_an_account_that_has_no_other_way_to_pay(stand, run, is_invoiced):
+    account = stand.sandbox.account
+    account.deviations.billed_by_invoice = is_invoiced
+    account.total_credits = 0
+    assert run(0) == []
+    account.grant_credits = 1000
+    assert run(10) == [ONLY_GRANTS]
+    exhausted = [("failure", "the account's credits are exhausted")]
+    assert run(995 if is_invoiced else 990) == ([] if is_invoiced else exhausted)
+    assert run(0) == []
+    assert ("exhausted" in stand.call("status").output) is not is_invoiced
