@@ -14,7 +14,11 @@ from rotator.core.keys.restrictions import Restriction
 from rotator.core.planner.rotation import find_predecessor
 from rotator.engine.actions.attempt import ActionAttempt, Candidate
 from rotator.engine.context import log
-from rotator.engine.observation.account_type import describe_account, read_served_key
+from rotator.engine.observation.account_type import (
+    describe_account,
+    is_personal_account,
+    read_served_key,
+)
 from rotator.engine.observation.grants import CREATORS_HIDDEN, lacks_grant
 from rotator.engine.observation.permissions import PROBE_TIMEOUT_SECONDS
 from rotator.errors import RejectedError, ServiceError
@@ -23,19 +27,33 @@ from rotator.secret import Secret
 _ROUTINE_TIMEOUT_SECONDS = 60.0
 
 
+def read_old_key(attempt: ActionAttempt) -> Secret | None:
+    """Return the served key, whose own lookup can show the account's type."""
+    snapshot = attempt.snapshot
+    return read_served_key(attempt.context, snapshot.target.secret, snapshot.ledger.served)
+
+
 def require_visible_creator(attempt: ActionAttempt) -> None:
     """Stop a rotation that can wait, if the old key may have a hidden creator.
 
     Raises:
         ServiceError: it may have one, or an outage prevents the answer.
     """
-    read_key = partial(read_served_key, attempt.context, attempt.snapshot)
-    if _may_hide_creator(attempt, read_key, _ROUTINE_TIMEOUT_SECONDS):
+    read_key = partial(read_old_key, attempt)
+    try:
+        may_hide = _may_hide_creator(attempt, read_key, _ROUTINE_TIMEOUT_SECONDS)
+    except ServiceError as error:
+        # Other failures can last, as with a gateway that does not pass the route on.
+        is_outage = error.status in (None, 429) or (error.status or 0) >= 500
+        if is_outage and not is_personal_account(attempt.context, read_key):
+            raise
+        return
+    if may_hide:
         raise RejectedError("openrouter", "copy the creator", *CREATORS_HIDDEN, status=403)
 
 
 def find_hidden_creator(attempt: ActionAttempt, candidate: Candidate) -> frozenset[Restriction]:
-    """Return `CREATOR` if a replacement that could not wait may lack one. This is best effort."""
+    """Return `CREATOR` if the new key may lack one. This is best effort."""
     wait_budget = attempt.context.wait_budget
     try:
         with wait_budget.charge_wait(only_on_error=True):

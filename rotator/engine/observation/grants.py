@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 
 from rotator.core.keys.grants import (
@@ -34,7 +34,11 @@ def lacks_grant(issuer: KeyIssuer, grant: Grant, timeout: float = _TIMEOUT_SECON
 
 
 def find_unreplaceable_keys(
-    issuer: KeyIssuer, keys: Mapping[str, IssuedKey], may_have_creator: Collection[str]
+    issuer: KeyIssuer,
+    keys: Mapping[str, IssuedKey],
+    may_have_creator: Collection[str],
+    *,
+    is_personal: Callable[[], bool],
 ) -> Iterator[tuple[list[str], Problem]]:
     """Yield each cause for which routine rotations will fail, with the names that it affects.
 
@@ -55,17 +59,15 @@ def find_unreplaceable_keys(
             if names or not kind.is_allowlist:
                 yield names, Problem(f"the management key lacks the grant {grant}", grant.advice)
     external = [name for name, key in keys.items() if key.external_user]
-    if not (may_have_creator or external):
-        return
-    caller = issuer.whoami_management()
-    members = [] if caller.is_personal_account else [*may_have_creator]
+    members = [*may_have_creator] if may_have_creator and not is_personal() else []
     if members and lacks_grant(issuer, Grant.MEMBERS):
-        # Without Billing the account's type is unknown, but only a personal one shows creators now.
+        # The account's type may be unknown, but only a personal account shows creators now.
         if hidden := [name for name in members if keys[name].creator_user_id is None]:
             yield hidden, CREATORS_HIDDEN
         members = []
     members = [name for name in members if keys[name].creator_user_id]
-    if (members or external) and (caller.lacks_billing or lacks_grant(issuer, Grant.ANALYTICS)):
+    custom_signs = (lacks_grant(issuer, grant) for grant in (Grant.ANALYTICS, Grant.BILLING))
+    if (members or external) and any(custom_signs):
         if members:
             yield members, Problem(f"{_NOT_ATTRIBUTABLE} creator", CREATOR_ACCESS_ADVICE)
         if external:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
+from functools import partial
 
 from rotator.core.formatting import format_names
 from rotator.core.keys.grants import Grant
+from rotator.engine.observation.account_type import is_personal_account, read_served_key
 from rotator.engine.observation.grants import find_unreplaceable_keys, lacks_grant
 from rotator.errors import ServiceError
 from rotator.services.health_check.result import CheckResult
@@ -22,7 +24,7 @@ _PURPOSES = {
 """The grants that no other check reports, and without which rotator still works."""
 
 
-def check_grants(runtime: Runtime, rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
+def check_grants(runtime: Runtime, rows: Collection[StatusRow]) -> Iterator[CheckResult]:
     """Fail if a served key cannot be replaced, and note each optional grant that is missing."""
     issuer = runtime.issuer
     keys = {}
@@ -33,16 +35,23 @@ def check_grants(runtime: Runtime, rows: Iterable[StatusRow]) -> Iterator[CheckR
             served = row.view.ledger.served if row.view.ledger is not None else None
             if row.target.key.inherit_creator and (served is None or served.may_have_creator):
                 may_have_creator[row.target.name] = None
+    context = runtime.context()
+    values = (
+        read_served_key(context, row.target.secret, row.view.served)
+        for row in rows
+        if row.has_key_to_probe
+    )
+    read_key = partial(next, filter(None, values), None)
+    is_personal = partial(is_personal_account, context, read_key)
     try:
-        for names, problem in find_unreplaceable_keys(issuer, keys, may_have_creator):
+        problems = find_unreplaceable_keys(issuer, keys, may_have_creator, is_personal=is_personal)
+        for names, problem in problems:
             if names or list_guardrail_dependents(runtime.config):
                 subject = format_names(names) if names else "restricted keys"
                 detail = f"routine rotations of {subject} fail, because {problem.cause}"
                 yield CheckResult("rotation", not names, detail, problem.advice, warning=not names)
         for grant, purpose in _PURPOSES.items():
-            if lacks_grant(issuer, grant) and not (
-                grant is Grant.MEMBERS and issuer.whoami_management().is_personal_account
-            ):
+            if lacks_grant(issuer, grant) and not (grant is Grant.MEMBERS and is_personal()):
                 yield CheckResult("grants", True, f"rotator cannot {purpose}", grant.advice)
     except ServiceError as error:
         yield CheckResult("grants", True, f"not checked: {error.summary}", "try again later")

@@ -10,6 +10,7 @@ import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import ApiError, keys
+from tests.support.scenarios.access import custom
 from tests.support.stand import FIELD, ORGANIZATION_ID
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("fixed_date", "instant_sleep")]
@@ -192,6 +193,14 @@ def test_a_new_target_gets_required_tags_from_the_key_that_it_replaces(user):
     user.add(*arguments, "--replaces", user.hash(user.create_key("ci", tags=TAGS))[:12])
     issued = user.stand.issued().values()
     assert [key["tags"] for key in issued if key["name"].startswith("rotator/")] == [TAGS]
+
+
+@pytest.mark.organization
+def test_a_hidden_creator_needs_attention_if_only_the_new_key_shows_an_organization(user):
+    replaced = user.hash(user.create_key("ci", creator_user_id="user_ann"))[:12]
+    user.account.access = custom(without=["Organization members", "Billing"])
+    user.add("--name", "ci", "--push", "cat >/dev/null", "--replaces", replaced, code=None)
+    assert "the old key's creator" in " ".join(user.run("status", "ci", code=3).split())
 
 
 @pytest.mark.organization

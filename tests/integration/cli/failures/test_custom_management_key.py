@@ -169,14 +169,22 @@ def test_a_first_key_and_its_successors_need_no_creator(stand, without):
 
 
 @pytest.mark.organization
-@pytest.mark.parametrize(("status", "code"), [(500, 1), (403, 0), (404, 0)])
+@pytest.mark.parametrize(
+    ("kind", "status", "code"),
+    [
+        (FaultKind.ERROR, 500, 1),
+        (FaultKind.ERROR, 429, 1),
+        (FaultKind.ERROR, 401, 0),
+        (FaultKind.ERROR, 403, 0),
+        (FaultKind.ERROR, 404, 0),
+        (FaultKind.HTML, 404, 0),
+    ],
+)
 def test_only_an_outage_of_the_members_delays_a_routine_rotation_and_none_a_leak(
-    stand, status, code
+    stand, kind, status, code
 ):
     adopt(stand)
-    stand.sandbox.faults.add(
-        Fault(kind=FaultKind.ERROR, status=status, path="*/members", count=None)
-    )
+    stand.sandbox.faults.add(Fault(kind=kind, status=status, path="*/members", count=None))
     output(stand, "rotate", "app", code=code)
     assert "creator" not in output(stand, *EMERGENCY)
 
@@ -186,6 +194,13 @@ def test_a_visible_creator_needs_no_request_for_the_members(stand):
     adopt(stand, creator_user_id="user_ann")
     output(stand, "rotate", "app")
     assert not stand.sandbox.calls.count("openrouter", "GET", "*/members")
+
+
+def test_a_personal_account_does_not_wait_for_the_members(stand):
+    stand.sandbox.account.deviations.creator_hidden = True
+    adopt(stand)
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, status=500, path="*/members", count=None))
+    output(stand, "rotate", "app")
 
 
 @pytest.mark.parametrize(
@@ -198,6 +213,10 @@ def test_a_personal_account_without_billing_keeps_rotating(stand, deviation):
     if deviation:
         setattr(account.deviations, deviation, True)
     adopt(stand)
+    output(stand, "run", "--once")
+    checked = output(stand, "check")
+    assert "rejected" not in checked
+    assert MEMBERS not in checked
     output(stand, "rotate", "app")
     output(stand, *EMERGENCY)
     account.set_deleted(deleted := stand.served("app"))
@@ -207,8 +226,6 @@ def test_a_personal_account_without_billing_keeps_rotating(stand, deviation):
     stand.call("run", "--once")
     assert account.works(stand.served("app"))
     assert "creator" not in output(stand, "status", "app")
-    if deviation != "creator_hidden":
-        assert "rejected" not in output(stand, "check")
 
 
 @pytest.mark.organization
