@@ -37,6 +37,7 @@ OWN_METRICS = {
 EXEMPTIONS = {
     ProblemKind.RULE_FAILED: "It affects no target, and the next pass retries it.",
     ProblemKind.THRESHOLD_HOOK_FAILING: "It rejects no request, and the events are retried.",
+    ProblemKind.POLICY_MISSING: "It asks for a choice, and every key keeps working.",
     ProblemKind.KEY_DISABLED: "The rule for unmanaged keys has done what it was configured to do.",
     ProblemKind.KEY_AT_LIMIT: "An unmanaged key may stay at its limit on purpose.",
     ProblemKind.KEY_NEARLY_SPENT: "An unmanaged key may stay near its limit on purpose.",
