@@ -26,6 +26,9 @@ SentAlerts = Mapping[str, Mapping[str, datetime]]
 _FAILURE_ALERT_DELAY = timedelta(hours=1)
 """How long a target must keep failing before an alert is sent, so that brief faults send none."""
 
+POLICY_UPDATE_WAIT = timedelta(days=1)
+"""`rotator add` has printed the lines for the Vault policy, which may have to await a review."""
+
 FAILURE_ALERT = "failing"
 """The name of the alert about a target's failure."""
 

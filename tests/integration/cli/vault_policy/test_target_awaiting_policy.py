@@ -64,6 +64,20 @@ def test_a_policy_that_is_written_within_a_day_causes_no_notification(stand, con
     assert not receiver.messages
 
 
+@pytest.mark.parametrize(("hours", "limit"), [(23, None), (25, 50)])
+def test_the_rule_spares_an_added_key_for_a_day(stand, configure, hours, limit):
+    configure("billing")
+    run_after(stand, 0, code=0)
+    stand.put(stand.make_key(), "shop")
+    login = {"VAULT_ADDR": stand.sandbox.vault_url, "VAULT_TOKEN": stand.sandbox.vault_token}
+    assert stand.call("add", "secret/apps/shop", "--yes", **login).exit_code == 0
+    for wait in (0, hours):
+        run_after(stand, wait, code=1)
+    configure("billing", "shop")
+    run_after(stand, 2, code=0)
+    assert stand.issued()[stand.served("shop")]["limit"] == limit
+
+
 def test_a_secret_that_was_readable_stops_the_rule_and_is_reported_immediately(
     stand, configure, receiver
 ):
