@@ -27,6 +27,7 @@ from rotator.core.formatting import (
     format_utc_day,
     short_hash,
 )
+from rotator.core.keys.model import get_limit_period_start
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState, SecretRef
@@ -233,10 +234,10 @@ def _describe_increase(group: Group, change: CustomerChange) -> str:
     regular = format_configured_limit(
         group.resolve_key_settings(replace(after, limit_increase=None))
     )
-    return (
-        f"the increase to {limit} lasts until {format_utc_day(increase.until)}; from then on {regular}, "
-        "so requests will be rejected if more than that is already spent"
-    )
+    end = f"the increase to {limit} lasts until {format_utc_day(increase.until)}; from then on {regular}"
+    if get_limit_period_start(group.resolve_period(after), increase.until) == increase.until:
+        return end  # The spending starts again at that moment.
+    return f"{end}, so requests will be rejected if more than that is already spent"
 
 
 def _warn_of_reopened_access(group: Group, changes: Iterable[CustomerChange]) -> None:

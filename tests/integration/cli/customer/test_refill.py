@@ -41,6 +41,13 @@ def increase(stand, amount, days):
     run(stand, "customer", "set", "acme", "--limit", amount, "--until", str(day))
 
 
+def test_a_refill_predicts_no_rejection_at_the_reset(stand):
+    spend(stand, "acme", 5)
+    output = refill(stand)
+    assert "from then on $5/month" in output
+    assert "rejected" not in output
+
+
 def test_a_refill_counts_all_keys_and_ends_at_the_reset(stand):
     spend(stand, "acme", 2)
     run(stand, "rotate", "acme")
