@@ -235,7 +235,7 @@ class _SelftestPrinter:
             color=FAILURE_COLOR if failed else None,
         )
         if failed:
-            echo(" " * _INDENT + result.check.impact, indent=_INDENT)
+            echo(" " * _INDENT + result.impact, indent=_INDENT)
 
     def on_leftover_key(self, key: LeftoverKey) -> None:
         """Warn that a test key was not deleted or may exist, and say how to delete it."""
@@ -259,7 +259,7 @@ def _print_summary(report: SelftestReport, options: SelftestOptions, *, verbose:
     if not report.complete:
         cause = "was interrupted" if report.interrupted else "had errors"
         echo(f"The test {cause} and is incomplete: run it again.", color=WARNING_COLOR)
-    if failed:
+    if failed > sum(bool(result.advice) for result in report.results):
         echo("Please report the failure, with the output of `rotator selftest --json`.")
     _print_unchecked(report, options, verbose=verbose)
 
@@ -299,7 +299,7 @@ def _report_to_json(report: SelftestReport, *, custom_base_url: bool) -> dict[st
             {
                 "id": str(result.check),
                 **attributes_to_json(result, "verdict", "detail", "error"),
-                "impact": result.check.impact if result.verdict is SelftestVerdict.FAIL else None,
+                "impact": result.impact if result.verdict is SelftestVerdict.FAIL else None,
             }
             for result in report.results
         ],

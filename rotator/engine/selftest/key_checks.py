@@ -10,6 +10,7 @@ from http import HTTPStatus
 from itertools import zip_longest
 
 from rotator.core.formatting import short_hash
+from rotator.core.keys.grants import CREATOR_ACCESS_ADVICE
 from rotator.core.keys.marker import MAX_KEY_NAME_CHARS, parse_marker
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.selftest import AssumptionResult, SelftestCheck
@@ -30,6 +31,14 @@ from rotator.errors import MissingGrantError, PersonalAccountError
 MAX_CREATORS = 4
 _OWN_CREATOR = "the management key"
 _NO_CREATOR_NEEDED = "a personal account has no members, so rotator sends no creator"
+_NEEDS_READ_WRITE = (
+    "A Custom management key cannot give a new key the creator of a member's key, such as {key}. "
+    f"If `rotator check` names a target for that reason, {CREATOR_ACCESS_ADVICE}"
+)
+_TAGS_ADVICE = (
+    "OpenRouter requires a tag or rejects its value. Set the tag in a target's `key.tags`, as in "
+    '`key.tags = { team = "search" }`, and run the test again.'
+)
 
 _ROUNDING_TEST_LIMITS = (0.009, 0.007)
 """Fractions of a cent, as a user may configure them. rotator computes only whole cents."""
@@ -62,7 +71,8 @@ def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
     try:
         key = run.keys.create(NewKeySpec("primary", MAX_LIMIT_DOLLARS))
     except KeyCreationRejectedError as error:
-        yield SelftestCheck.CREATE_KEY.failed(f"POST /keys returned {error.response.summary}")
+        failure = SelftestCheck.CREATE_KEY.failed(f"POST /keys returned {error.response.summary}")
+        yield replace(failure, advice=_TAGS_ADVICE if "tag" in failure.detail.lower() else "")
         if error.response.status == HTTPStatus.FORBIDDEN:
             yield _check_permission_probe(probed, may_create=False)
         raise NotApplicableError("needs a test key, and none could be created") from None
@@ -325,7 +335,8 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
     This creates a test key for each of up to `MAX_CREATORS` creators.
 
     Skipped on a personal account, if no creator is shown, or if the tested creators are accepted but
-    there are more.
+    there are more. The self-test does not read the store, so it cannot tell which keys are managed.
+    A Custom key's published refusal is therefore a warning, and after an opt-out nothing fails.
     """
     check, primary = SelftestCheck.KEY_CREATOR, run.require_primary()
     if run.is_personal_account:
@@ -347,11 +358,19 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
                 raise NotApplicableError(_NO_CREATOR_NEEDED) from None
             if source == _OWN_CREATOR and MissingGrantError.MESSAGE in error.response.summary:
                 raise NotApplicableError("needs Read/write, and no key shows a creator") from None
+            if MissingGrantError.MESSAGE in error.response.summary:
+                warning = _NEEDS_READ_WRITE.format(key=source)
+                yield replace(check.skipped("needs Read/write"), warning=warning)
+                return
             problems.append(f"the creator of {source} got {error.response.summary}")
             continue
         if key.stored.get("creator_user_id") != creator:
             problems.append(f"a key created for the creator of {source} does not show that creator")
-    if problems:
+    if problems and run.options.has_creator_opt_out:
+        detail = "; ".join(problems)
+        warning = f"Only a target with `key.inherit_creator = false` is unaffected: {detail}"
+        yield replace(check.skipped(detail), warning=warning)
+    elif problems:
         yield check.failed("; ".join(problems))
     elif len(creators) > MAX_CREATORS:
         yield check.skipped(

@@ -11,7 +11,7 @@ from rotator.adapters.openrouter.keys import is_key_hash
 from rotator.adapters.openrouter.probe import OpenRouterProbe
 from rotator.config import Config
 from rotator.core.selftest import SelftestOptions, SelftestReport
-from rotator.core.target import KeyTag
+from rotator.core.target import KeySettings, KeyTag
 from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, ProbeCallRunner
 from rotator.engine.selftest.run import SelftestObserver, run_selftest
 from rotator.engine.selftest.throwaway import MAX_LIMIT_DOLLARS, name_prefix
@@ -63,10 +63,9 @@ def parse_key_hash(text: str) -> str | None:
     return text.lower() if is_key_hash(text.lower()) else None
 
 
-def _select_tags(config: Config, workspace: str | None) -> tuple[KeyTag, ...]:
+def _select_tags(keys: list[KeySettings], workspace: str | None) -> tuple[KeyTag, ...]:
     """Return the first `key.tags`, preferably of this workspace, which may require its own tags."""
-    keys = [target.key for target in config.targets] + [group.key for group in config.groups]
-    keys.sort(key=lambda key: key.workspace_id != workspace)
+    keys = sorted(keys, key=lambda key: key.workspace_id != workspace)
     return next((key.tags for key in keys if key.tags), ())
 
 
@@ -91,7 +90,12 @@ def run_account_selftest(
     """
     options = request.options
     if isinstance(account, Config):
-        options = replace(options, tags=_select_tags(account, request.workspace_id))
+        keys = [target.key for target in account.targets] + [group.key for group in account.groups]
+        options = replace(
+            options,
+            tags=_select_tags(keys, request.workspace_id),
+            has_creator_opt_out=not all(key.inherit_creator for key in keys),
+        )
         settings, management_key = load_openrouter_access(account)
         writes_per_minute = account.openrouter.writes_per_minute
     else:

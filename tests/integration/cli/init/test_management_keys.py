@@ -63,8 +63,8 @@ def test_a_first_day(stand, newcomer, is_custom, member):
     assert ("access level Read/write" in run(newcomer, "init", "--yes")) is is_stopped
     run(newcomer, "run", "--once")
     if is_stopped:
-        for command in (("selftest", "--yes"), ("check",)):
-            assert "access level Read/write" in run(newcomer, *command, code=1)
+        assert "access level Read/write" in run(newcomer, "selftest", "--yes")
+        assert "access level Read/write" in run(newcomer, "check", code=1)
         before = stand.issued().keys()
         assert "access level Read/write" in run(newcomer, "rotate", "shop", code=1)
         assert (stand.issued().keys(), served(stand, "apps/shop")) == (before, old)

@@ -30,6 +30,7 @@ from tests.support.network.obstacles import Proxy, Tls
 from tests.support.paths import ROOT
 from tests.support.scenarios.access import custom, documented_grants
 from tests.support.scenarios.delays import measured_profile
+from tests.support.scenarios.policies import adopt, output
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.usefixtures("instant_sleep")
@@ -379,8 +380,10 @@ def test_unreadable_policies_and_rejected_tags_fail_only_if_keys_have_them(
 def test_required_tags_come_from_a_target_of_the_tested_workspace(stand: Stand) -> None:
     account = stand.sandbox.account
     account.required_tag_keys = {"team"}
-    result = stand.call("selftest", "--yes")
-    assert (result.exit_code, "`key.tags`" in result.output) == (1, True)
+    printed = output(stand, "selftest", "--yes", code=1)
+    assert "`key.tags`" in printed
+    assert "access level" not in printed
+    assert "Please report" not in printed
     other = account.add_workspace("Other", "other")
     targets = "".join(
         f'[[target]]\nname = "{name}"\nsecret = "secret/{name}"\nkey = {{ {key} }}\n'
@@ -432,14 +435,28 @@ def test_a_read_only_key_fails_and_shows_whether_check_would_notice(stand: Stand
 
 @pytest.mark.organization
 @pytest.mark.parametrize("has_members_key", [False, True])
-def test_a_custom_key_fails_only_if_a_member_has_a_key(stand: Stand, has_members_key) -> None:
+def test_a_custom_key_gets_a_warning_if_a_member_has_a_key(stand: Stand, has_members_key) -> None:
     account = stand.sandbox.account
     account._keys[key_hash(stand.sandbox.management_key)].creator_user_id = "user_ann"
     add_key(stand, **({"creator_user_id": "user_bob"} if has_members_key else {}))
     account.access = documented_grants()
-    report = selftest(stand, code=int(has_members_key))
-    impacts = [check["impact"] for check in report["checks"] if check["verdict"] == "fail"]
-    assert ["Read/write" in impact for impact in impacts] == [True] * has_members_key
+    printed = output(stand, "selftest", "--yes")
+    assert ("access level Read/write" in printed) is has_members_key
+    assert ("`rotator check` names" in printed) is has_members_key
+
+
+@pytest.mark.organization
+@pytest.mark.parametrize("is_custom", [False, True])
+def test_the_advised_opt_out_ends_the_failure_for_a_creator(stand: Stand, is_custom) -> None:
+    account = stand.sandbox.account
+    adopt(stand, creator_user_id="user_ann")
+    stand.write(["other", "app"])
+    stand.path.write_text(f"{stand.path.read_text()}key.inherit_creator = false\n")
+    if is_custom:
+        account.access = documented_grants()
+    else:
+        account.deviations.creator_refused = True
+    assert "key_creator" in checks_with(selftest(stand), "skipped")
 
 
 @pytest.mark.table
