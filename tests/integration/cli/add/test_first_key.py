@@ -157,6 +157,23 @@ def test_after_a_failure_the_same_command_continues_under_the_same_name(stand):
     assert read_limit(stand) == (None, None)
 
 
+@pytest.mark.organization
+def test_the_advice_for_required_tags_leads_to_a_first_key(stand):
+    stand.sandbox.account.required_tag_keys = {"team"}
+    arguments = ("add", SHOP, "--field", "LLM_KEY", "--limit", "7/week", *CREATE)
+    rejected = " ".join(run(stand, *arguments, code=1).split())
+    assert "--replaces" not in rejected
+    table = "\n".join(re.findall(r"`([\w.]+ = .+?)`", rejected)).replace("TAG", "team")
+    stand.path.write_text(f"{stand.path.read_text()}\n[[target]]\n{table}\n")
+
+    run(stand, *arguments)
+
+    assert list_names(stand) == ["shop"]
+    assert list(stand.sandbox.vault.read("apps/shop")["data"]) == ["LLM_KEY"]
+    (key,) = (key for key in stand.issued().values() if "/shop/" in key["name"])
+    assert (key["tags"], key["limit"]) == ([{"key": "team", "value": "VALUE"}], 7)
+
+
 @pytest.mark.parametrize("finisher", [("run", "--once"), ("add", SHOP, *CREATE)])
 def test_the_operator_s_login_writes_nothing_and_the_key_follows_the_policy(stand, finisher):
     stand.environment["STAND_VAULT_TOKEN"] = stand.least_token()
