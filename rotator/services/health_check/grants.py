@@ -4,12 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from functools import partial
+from itertools import chain
 
 from rotator.core.formatting import format_names
 from rotator.core.keys.grants import Grant
+from rotator.core.keys.marker import parse_marker
+from rotator.core.target import Target
 from rotator.engine.observation.account_type import is_personal_account, read_served_key
 from rotator.engine.observation.grants import find_unreplaceable_keys, lacks_grant
+from rotator.engine.observation.secret_fields import extract_key
 from rotator.errors import ServiceError
+from rotator.secret import Secret
+from rotator.services.common.account_keys import fetch_keys_by_hash, warn_about_unreplaceable_keys
 from rotator.services.health_check.result import CheckResult
 from rotator.services.status.permissions import list_guardrail_dependents
 from rotator.services.status.report import StatusRow
@@ -25,7 +31,7 @@ _PURPOSES = {
 
 
 def check_grants(runtime: Runtime, rows: Collection[StatusRow]) -> Iterator[CheckResult]:
-    """Fail if a served key cannot be replaced, and note each optional grant that is missing."""
+    """Fail if a served or adoptable key cannot be replaced, and note each optional grant that is missing."""
     issuer = runtime.issuer
     keys = {}
     may_have_creator: dict[str, None] = {}
@@ -41,17 +47,48 @@ def check_grants(runtime: Runtime, rows: Collection[StatusRow]) -> Iterator[Chec
         for row in rows
         if row.has_key_to_probe
     )
-    read_key = partial(next, filter(None, values), None)
-    is_personal = partial(is_personal_account, context, read_key)
     try:
+        new = [row.target for row in rows if row.is_new and row.has_secret]
+        new_values, unread = _read_new_values(runtime, new)
+        listed = fetch_keys_by_hash(issuer, lambda _: None) if new_values or unread else {}
+        new_values = {target: key for target, key in new_values.items() if key.sha256() in listed}
+        for target, value in new_values.items():
+            key = keys[target.name] = listed[value.sha256()]
+            if target.key.inherit_creator and (key.creator_user_id or not parse_marker(key.name)):
+                may_have_creator[target.name] = None
+        read_key = partial(next, chain(filter(None, values), new_values.values()), None)
+        is_personal = partial(is_personal_account, context, read_key)
         problems = find_unreplaceable_keys(issuer, keys, may_have_creator, is_personal=is_personal)
         for names, problem in problems:
             if names or list_guardrail_dependents(runtime.config):
                 subject = format_names(names) if names else "restricted keys"
                 detail = f"routine rotations of {subject} fail, because {problem.cause}"
                 yield CheckResult("rotation", not names, detail, problem.advice, warning=not names)
+        if names := [target.name for target in unread if target.key.inherit_creator]:
+            known = {key.hash for key in keys.values()}
+            others = (key for key in listed.values() if key.hash not in known and not key.disabled)
+            warnings: list[str] = []
+            warn_about_unreplaceable_keys(issuer, others, warnings.append)
+            for warning in warnings:
+                detail = f"the unreadable secret of {format_names(names)} may have such a key"
+                yield CheckResult("rotation", True, warning, detail, warning=True)
         for grant, purpose in _PURPOSES.items():
             if lacks_grant(issuer, grant) and not (grant is Grant.MEMBERS and is_personal()):
                 yield CheckResult("grants", True, f"rotator cannot {purpose}", grant.advice)
     except ServiceError as error:
         yield CheckResult("grants", True, f"not checked: {error.summary}", "try again later")
+
+
+def _read_new_values(
+    runtime: Runtime, targets: Collection[Target]
+) -> tuple[dict[Target, Secret], list[Target]]:
+    """Return the values that the first run will adopt, and the targets whose value is unreadable."""
+    values = {}
+    unread = []
+    for target in targets:
+        try:
+            if value := extract_key(runtime.secrets.read(target.secret.path).fields, target.secret):
+                values[target] = value
+        except ServiceError:  # A monitoring token may not read values.
+            unread.append(target)
+    return values, unread

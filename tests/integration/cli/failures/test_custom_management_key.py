@@ -110,6 +110,7 @@ def test_a_members_key_is_rotated_only_after_the_opt_out(stand, without, own_loo
     stand.sandbox.account.access = custom(without=["Analytics", *without])
     stand.sandbox.account.deviations.own_lookup_needs_no_grant = own_lookup_needs_no_grant
     old = adopt(stand, creator_user_id="user_ann")
+    assert "routine rotations of app fail" in output(stand, "check", code=1)
     output(stand, "run", "--once")
     assert "access level Read/write" in output(stand, "check", code=1)
     stand.times.shift += timedelta(days=40)
@@ -123,6 +124,36 @@ def test_a_members_key_is_rotated_only_after_the_opt_out(stand, without, own_loo
     output(stand, "rotate", "app")
     output(stand, "run", "--once")
     output(stand, "check")
+
+
+@pytest.mark.organization
+@pytest.mark.parametrize("may_read_values", [True, False])
+@pytest.mark.parametrize("remedy", [None, "Read/write", "opt-out", "no creator"])
+def test_check_names_a_members_key_before_the_first_run(stand, may_read_values, remedy):
+    account = stand.sandbox.account
+    creator = None if remedy == "no creator" else "user_ann"
+    old = adopt(stand, creator_user_id=creator, workspace_id=account.add_workspace("B", "b"))
+    account.access = "Read/write" if remedy == "Read/write" else GRANTS
+    if remedy == "opt-out":
+        stand.path.write_text(f"{stand.path.read_text()}key.inherit_creator = false\n")
+    if not may_read_values:
+        path = "*/secret/data/apps/app"
+        stand.sandbox.faults.add(
+            Fault(kind=FaultKind.ERROR, api="vault", path=path, status=403, count=None)
+        )
+    printed = output(stand, "check", code=int(may_read_values and not remedy))
+    subject = "app" if may_read_values else f"key {old[:12]}"
+    assert (f"rotations of {subject} " in printed) is (remedy is None), printed
+    assert ("access level Read/write" in printed) is (remedy is None)
+
+
+@pytest.mark.organization
+def test_a_read_only_key_is_not_advised_to_drop_the_creator(stand):
+    adopt(stand, creator_user_id="user_ann")
+    stand.sandbox.account.access = "Read only"
+    printed = output(stand, "rotate", "app", code=1)
+    assert "access level Read/write" in printed
+    assert "inherit_creator" not in printed
 
 
 @pytest.mark.organization
@@ -213,6 +244,7 @@ def test_a_personal_account_without_billing_keeps_rotating(stand, deviation):
     if deviation:
         setattr(account.deviations, deviation, True)
     adopt(stand)
+    output(stand, "check")
     output(stand, "run", "--once")
     checked = output(stand, "check")
     assert "rejected" not in checked
