@@ -70,7 +70,10 @@ def test_the_advised_run_enables_a_key_that_its_limit_disabled(user, instant_sle
 def test_a_failed_removal_leaves_the_configuration_as_it_was(user, instant_sleep):
     user.add(".env", "--limit", "50")
     before = user.config.read_text()
-    user.stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, status=400, method="PATCH"))
+    path = f"/api/v1/keys/{next(iter(user.stand.issued()))}"
+    user.stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, status=400, method="PATCH", path=path)
+    )
     assert "cannot remove the limit of billing" in user.add(*REMOVE, code=1)
     assert (user.config.read_text(), limits(user.stand)) == (before, {50})
 
