@@ -53,7 +53,7 @@ def test_a_deleted_keys_spending_counts_against_the_limit_and_in_the_report(
     stand.call("run", "--once")
     stopped = key_of(stand, "acme")
     assert stopped is not None
-    assert (stopped["hash"], stopped["limit"]) == (new["hash"], 2.5)
+    assert (stopped["hash"], stopped["limit"]) == (new["hash"], 2.0), "the remainder"
 
 
 @pytest.mark.parametrize("deleted", ["while the daemon runs", "after it has stopped"])
