@@ -84,6 +84,17 @@ def test_a_list_that_does_not_revert_several_writes_is_not_stale(
     assert not find_reverted_customers(GROUP, roster_after(*CHANGED), written)
 
 
+@pytest.mark.parametrize(
+    ("change", "access"),
+    [({"leaked": "a" * 12}, AccessState.SUSPENDED), ({"plan": "pro"}, AccessState.ACTIVE)],
+)
+def test_a_reported_leak_does_not_confirm_a_stale_entry(change, access):
+    lists = [FOUR, FOUR | {"acme": ON | change}]
+    roster, corrected, _ = replay_list_versions(GROUP, roster_after(*CHANGED), lists, NOW)
+    assert roster.customers["acme"].access is access
+    assert corrected["acme"].items() >= change.items()
+
+
 def test_reverting_a_single_write_is_not_stale() -> None:
     assert not find_reverted_customers(
         GROUP, roster_after(FOUR, FOUR | {"acme": OFF, "beta": OFF}), FOUR
