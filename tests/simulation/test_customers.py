@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.customers import find_failure, generate_events, shrink
+from tests.simulation.customers import Event, find_failure, generate_events, shrink
 from tests.support.tiers import FULL
 
 
@@ -20,6 +20,16 @@ def _check_seeds(seeds: range) -> None:
 
 def test_each_customers_access_matches_the_latest_instruction() -> None:
     _check_seeds(range(10))
+
+
+def test_a_reported_leak_hides_no_outdated_list_whose_reverted_writes_were_never_synced() -> None:
+    events = [
+        Event("writes", "eu", "acme", "active", "pro"),
+        Event("writes", "eu", "beta", "suspended"),
+        Event("rolls back", "eu"),
+        Event("reports", "eu", "beta", owner="beta"),
+    ]
+    assert not find_failure(events)
 
 
 @pytest.mark.slow
