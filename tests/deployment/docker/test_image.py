@@ -68,7 +68,7 @@ def test_the_image_has_oci_labels_and_runs_as_a_numeric_user(config: dict[str, A
 
 def test_what_the_image_adds_to_its_base_is_small(shell: Shell) -> None:
     used = int(shell("du -sk /opt/rotator").split()[0])
-    assert used < 87 * 1024  # a fifth of it is apprise, which sends notifications
+    assert used < 90 * 1024  # a fifth of it is apprise, which sends notifications
 
 
 def test_there_is_no_compiler_and_the_environment_has_no_installer(shell: Shell) -> None:

@@ -21,7 +21,7 @@ TEXTS = {
 
 
 @pytest.mark.parametrize("name", TEXTS)
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 def test_unicode_is_never_taken_for_a_code_page(name: str, encoding: str) -> None:
     header = next(read_records(TEXTS[name].encode(encoding), {"member"}))
     assert header.cells[-1] in ("Budget €", "Gekündigt")
@@ -32,6 +32,7 @@ def test_unicode_is_never_taken_for_a_code_page(name: str, encoding: str) -> Non
     [
         ("cp1250", "Šťastný Ľubomír"),
         ("cp1251", "Иван Петров"),
+        ("cp932", "株式会社　山田ソフト"),
         ("gbk", "北京科技"),
         ("cp1252", "ÄÖÜ ÉÈ"),
         ("utf-16", "x" + "🙂" * 9000),
@@ -42,6 +43,17 @@ def test_ids_and_amounts_are_read_beside_names_in_any_script(encoding: str, name
     text = "member;limit;name\r\n" + "".join(f"c{n};5;{name}\r\n" for n in range(3))
     data = read_limited(BytesIO(text.encode(encoding)))
     assert parse_customer_file(data) == parse_customer_file(text.encode())
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le"])
+def test_utf16_needs_a_byte_order_mark(encoding: str) -> None:
+    text = '"member","limit"\r\n"ana","5"\r\n'
+    (problem,) = parse_errors(text.encode(encoding))
+    assert "lacks a byte order mark: save the list as CSV in UTF-8" in problem
+    assert parse_customer_file(text.encode()).rows["ana"].settings == {"limit": 5}
+    assert parse_customer_file(f"\ufeff{text}".encode(encoding)) == parse_customer_file(
+        text.encode()
+    )
 
 
 def with_appended_row(text: str) -> bytes:
@@ -74,7 +86,7 @@ def test_a_garbled_column_still_stops_the_import(title: str, cell: str, subject:
         ("utf-8", "member;Имя\r\nA_b-9;—\r\n"),
         ("cp1252", "member;fee\n7;€5\n"),
         ("cp1252", "member\t°C\r\n7\t50\xa0$\r\n7\t$50/month\r\nA_b-9\t€5\r\n"),
-        ("utf-16-le", "member;fee\n7;5\n"),
+        ("utf-16", "member;fee\n7;5\n"),
     ],
 )
 def test_a_list_that_is_too_short_for_statistics_is_read_exactly(encoding: str, text: str) -> None:

@@ -121,7 +121,6 @@ def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, expected_message:
         ('member,limit\n\n"acme,20\nbeta,20\n', ["3: invalid CSV: check for a missing or extra quotation mark"]),
         ("member,limit_reset,policy\nacme,yearly,x\n", ['2: "yearly" in column limit_reset: limit_reset must be']),
         ("member,limit\nacme\0,200\n", ['2: "acme\\x00" in column member: the id must have']),
-        ("member,limit\nacme\0,20\n", [""]),  # refused, although it can pass for UTF-16
     ],
 )  # fmt: skip
 def test_each_error_is_reported_with_its_line_number(
