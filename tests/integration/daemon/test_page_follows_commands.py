@@ -2,6 +2,7 @@
 
 import re
 from contextlib import closing
+from datetime import timedelta
 
 import pytest
 
@@ -102,7 +103,7 @@ def test_the_total_has_removed_targets_and_keeps_at_least(stand, daemon):
     daemon.wait(SPENDING_POLLS)
     assert "spent $123" in stand.call("spend").stdout
     assert re.fullmatch(
-        r"All 2 targets .*\$123.00 this month", Page(daemon.read_page()).one("li", "sum").text
+        r"All targets .*\$123.00 this month", Page(daemon.read_page()).one("li", "sum").text
     )
 
     stand.sandbox.account.set_deleted(hash_of(stand.value("chat")))
@@ -112,6 +113,43 @@ def test_the_total_has_removed_targets_and_keeps_at_least(stand, daemon):
     assert "at least $123.00" in page
     assert "At least $123 this month" in page
     assert "This month, at least" in page
+
+
+def test_every_amount_of_the_total_has_a_row_that_a_search_finds(stand, daemon):
+    stand.write(["billing", "search"], more=PAGE)
+    laptop = make_key(stand, 7, name="laptop")
+    make_key(stand, 2, name="notebook")
+    daemon.restart()
+    stand.sandbox.account.spend(hash_of(stand.value("search")), 4.5)
+    assert stand.call("rotate", "search").exit_code == 0
+    stand.sandbox.account.spend(hash_of(stand.value("search")), 1)
+    daemon.wait(SPENDING_POLLS)
+    assert stand.call("remove", "search", "--yes").exit_code == 0
+    stand.sandbox.account.set_deleted(hash_of(laptop))
+    daemon.daemon.follow_file(lambda: False)
+    daemon.wait(SPENDING_POLLS)
+
+    removed, *keys = read_spenders(daemon, q="search")
+    assert re.fullmatch(r"search .* \$5.50 this month removed target", removed)
+    assert keys
+    assert all(key.endswith("included in search") for key in keys)
+    assert read_spenders(daemon, q="$5.50") == [removed]
+    (deleted,) = read_spenders(daemon, q="laptop")
+    assert deleted.endswith("$7.00 this month deleted key")
+    assert len(read_spenders(daemon, q="notebook")) == 1
+    assert "$14.50 this month by one target and 2 unmanaged keys." in daemon.read_page()
+
+
+def test_a_limit_increase_shows_its_end(stand, daemon):
+    stand.write([], more=PAGE + GROUP)
+    until = (stand.times.now() + timedelta(days=3)).date().isoformat()
+    for command in ("add acme", "add zeta", f"set acme --limit 50 --until {until}"):
+        assert stand.call("customer", *command.split()).exit_code == 0
+    daemon.restart()
+    daemon.wait(SPENDING_POLLS)
+    page = Page(daemon.read_page(q="increased"))
+    for row in (page.one("li", "row"), page.one("li", "spender")):
+        assert re.fullmatch(rf"customers/acme .*Limit increased until \w+, {until}.*", row.text)
 
 
 def test_every_key_has_a_row_and_a_stopped_spender_says_so(stand, daemon):
