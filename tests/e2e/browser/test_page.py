@@ -40,6 +40,26 @@ FIND_OVERFLOW = """() => {
 }"""
 """A script that returns the texts that extend beyond the window."""
 
+FIND_OVERLAPS = """() => {
+  const lines = [], seen = [], walker = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+  while (walker.nextNode()) {
+    const node = walker.currentNode, range = new Range();
+    if (!node.data.trim() || node.parentElement.closest('.label')) continue;
+    range.selectNodeContents(node);
+    const frame = (node.parentElement.closest('li, article, section') || document.body).getBoundingClientRect();
+    for (const box of range.getClientRects()) {
+      if (box.left < frame.left - 1 || box.right > frame.right + 1) seen.push([node.data, 'is cut off']);
+      const margin = box.height / 4;
+      for (const [other, text] of lines)
+        if (box.left + 1 < other.right && other.left + 1 < box.right && box.top + margin < other.bottom && other.top + margin < box.bottom)
+          seen.push([node.data, text]);
+      lines.push([box, node.data]);
+    }
+  }
+  return seen;
+}"""
+"""A script that returns the texts that cover each other, or extend beyond their row or card."""
+
 DAEMON_PROBLEMS: dict[str, Any] = {
     "key_refused": "openrouter list keys: 401, the management key is not accepted",
     "reload_error": 'config.toml:31: policy.standard.evry: unknown key, did you mean "every"?',
@@ -105,6 +125,26 @@ def test_the_spending_and_its_table_fit_the_window(width: str, browser: Browser)
         expect(page.get_by_role("link", name="Hide the table")).to_be_in_viewport()
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         assert page.evaluate(FIND_OVERFLOW) == []
+
+
+@pytest.mark.parametrize("width", list(WIDTHS))
+def test_the_text_follows_the_browsers_font_size_without_overlapping(width, browser) -> None:
+    sample = with_customers(fleet(8, bad=4, busy=True), 2)
+    measure = """() => [...document.querySelectorAll('h2, p, dd, .name, .spent, svg text')]
+      .map(each => parseFloat(getComputedStyle(each).fontSize))"""
+    with (
+        serving(sample, **spending_state(sample.targets)) as address,
+        visiting(browser, address, width=width, scripts=True) as visit,
+    ):
+        page = visit.page
+        session = page.context.new_cdp_session(page)
+        smallest = min(page.evaluate(measure))
+        for factor in (1, 1.5, 2):
+            session.send("Page.setFontSizes", {"fontSizes": {"standard": int(16 * factor)}})
+            page.reload()
+            assert min(page.evaluate(measure)) == pytest.approx(smallest * factor, abs=0.1)
+            assert page.evaluate(FIND_OVERLAPS) == [], factor
+            assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), factor
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])

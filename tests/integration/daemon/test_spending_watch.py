@@ -125,7 +125,7 @@ def test_a_surge_in_another_workspace_is_named_beside_the_chart_with_its_age(sta
         wait_until_resynced(daemon)
         read_page(daemon)
         page = list_keys_after(daemon, minutes=50)
-    texts = ("skunkworks", r"has spent \$300 today", "spending by <b>“skunkworks”", r"checked 5\dm")
+    texts = ("skunkworks", r"has spent \$300 today", "spending by <b>“skunkworks”", r"figures 5\dm")
     assert [bool(re.search(text, page)) for text in texts] == [is_shown] * 4
 
 

@@ -326,10 +326,10 @@ def test_the_log_explains_the_recovery_from_a_crash(engine):
     engine.fail(None, None)
     successor = engine.start_process()
     successor.run()
-    assert engine.lines("holds the claim") == []
+    assert engine.lines("has recorded no outcome") == []
     for _ in range(2):
         report = successor.run(request=OperatorRequest())
-    (wait,) = engine.lines("holds the claim", level="info")
+    (wait,) = engine.lines("has recorded no outcome", level="info")
     assert report.status.findings[0].sentence in wait["event"]
     successor.run_for(2 * HOUR)
     (disabled,) = engine.lines("disabled key")
