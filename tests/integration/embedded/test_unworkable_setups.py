@@ -49,7 +49,8 @@ def test_ids_that_differ_only_in_case_are_refused(embedded):
 def test_such_an_id_that_an_earlier_release_accepted_can_be_ended(embedded, monkeypatch):
     embedded.write((), more=GROUP)
     run(embedded, "customer", "add", "bob")
-    monkeypatch.setattr(customer_changes, "find_case_conflicts", lambda *_: {})
+    for check in ("find_case_conflicts", "find_lookalike_ids"):
+        monkeypatch.setattr(customer_changes, check, lambda *_: {})
     assert embedded.call("customer", "add", "Bob", "--timeout", "100ms").exit_code
     run(embedded, "customer", "end", "Bob")
     run(embedded, "run", "--once")

@@ -93,9 +93,21 @@ def test_a_misspelled_id_suggests_the_closest_customer(stand: Stand) -> None:
         assert f"there is no customers/{typed}: did you mean acme?" in " ".join(
             result.output.split()
         )
-    result = stand.call("customer", "add", "Acme")
-    assert result.exit_code == 0, result.output
-    assert "customers/acme and customers/Acme are different customers" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("store", "existing", "twin"), [("stand", "acme", "Acme"), ("embedded", "007", "7")]
+)
+def test_an_id_that_differs_only_in_format_is_added_only_by_import(request, store, existing, twin):
+    stand = request.getfixturevalue(store)
+    stand.write([], more=GROUP)
+    stand.call("customer", "add", existing)
+    refused = stand.call("customer", "add", "other", twin)
+    assert (refused.exit_code, len(stand.issued())) == (2, 1)
+    assert f"differs from {existing} only in" in refused.stderr
+    advised = refused.stderr.split("`")[1].replace("FILE", "-").split()[1:]
+    assert "1 new, 0 changed" in stand.call(*advised, stdin=f"member\n{twin}").stdout
+    assert stand.call("customer", "add", "other", f"{existing}0").exit_code == 0
 
 
 def test_a_customers_full_name_selects_the_group(stand: Stand) -> None:
