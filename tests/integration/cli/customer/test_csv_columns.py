@@ -36,6 +36,7 @@ from tests.integration.cli.customer.csv_errors import parse_errors
         *((f"{word}_date", "2027-01-31", "active until") for word in ("termination", "cancellation", "deactivation")),
         ("deleted_at", "2026-01-31", "suspended or ended in the column state"),
         ("Budget period", "Daily", "=limit_reset"),
+        ("budget_duration", "30d", "daily, weekly or monthly in a column called limit_reset"),
     ],
 )  # fmt: skip
 def test_a_column_about_money_or_access_is_rejected_unless_ignored(title, cell, advice):
@@ -46,9 +47,24 @@ def test_a_column_about_money_or_access_is_rejected_unless_ignored(title, cell, 
     assert "--ignore-column" in message
     listed = parse_customer_file(text.encode(), CsvLayout(ignored_columns=[title.lower()]))
     assert (listed.problems, listed.ignored_columns) == ((), (title,))
-    assert listed.doubtful_columns == ()
     (message,) = parse_errors(f"member,state,plan,limit,limit_reset,{title}\nacme,,,,,{cell}\n")
     assert message.startswith(f'1: column "{title}" seems to set')
+
+
+@pytest.mark.parametrize(
+    ("title", "cell", "advice", "setting", "value"),
+    [
+        ("Billing status", "canceled", "in the column state", "state", "ended"),
+        ("Course budget", "3", "--map-column 'Course budget=limit'", "limit", 3),
+        ("Course budget", "3", "--map-column 'Course budget=limit'", "plan", "pro"),
+        ("Course allowance (EUR)", "3", "US dollars in a column called limit", "limit", 4),
+    ],
+)
+def test_one_word_of_a_title_counts_only_without_the_setting(title, cell, advice, setting, value):
+    (message,) = parse_errors(f"member,{title}\nacme,{cell}\n")
+    assert advice in message
+    listed = parse_customer_file(f"member,{title},{setting}\nacme,{cell},{value}\n".encode())
+    assert (listed.problems, listed.rows["acme"].settings) == ((), {setting: value})
 
 
 @pytest.mark.parametrize(
@@ -68,6 +84,7 @@ def test_a_second_column_for_a_setting_is_rejected_without_an_offer_to_map_it(ti
         ("Last active", "2026-01-31"), ("Active since", "2026-01-31"), ("newsletter_enabled", "false"),
         ("Capital", "1"), ("Quotation", "17"), ("Block", "3"), ("period", "3"), ("Total Spend", "240.00"),
         ("currency", "USD"), ("Status", "enrolled"), ("budget", ""),
+        ("Billing status", "active"), ("Budget review", "monthly"), ("Budget signed", "2026-01-31"),
     ],
 )  # fmt: skip
 def test_a_harmless_column_needs_no_flag(title, cell):

@@ -42,19 +42,25 @@ DESCRIPTIVE_COLUMNS = {
 @pytest.mark.parametrize("settings", [{}, {"state": "active", "limit": "5"}, {"plan": "pro"}])
 def test_a_column_about_another_subject_is_ignored_beside_any_settings(settings) -> None:
     columns = {title: cell for cell, titles in DESCRIPTIVE_COLUMNS.items() for title in titles}
+    # These are suspected in a file without the setting that they may stand for.
+    if "state" not in settings:
+        del columns["Ticket Status"], columns["Invoice Status"], columns["Payment Status"]
+    if not settings:
+        del columns["Marketing Budget"]
     row = {"member": "acme", **settings, **columns}
     parsed = parse_customer_file(f"{','.join(row)}\n{','.join(row.values())}\n".encode())
     assert parsed.problems == ()
     assert parsed.ignored_columns == tuple(columns)
 
 
-def test_an_import_warns_about_a_descriptive_column_and_suspends_the_customer(stand: Stand) -> None:
+def test_an_import_lists_a_descriptive_column_and_suspends_the_customer(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP)
     file = stand.folder / "export.csv"
     file.write_text("member,state,Company,Max Users\nbeta,suspended,Beta,20\n")
     result = stand.call("customer", "import", str(file))
     assert result.exit_code == 0, result.output
-    assert 'limits: "Max Users". Add --map-column' in " ".join(result.stderr.split())
+    assert "ignored columns: Company, Max Users" in result.stdout
+    assert "Max Users" not in result.stderr
     assert stand.sandbox.vault.read("customers")["data"]["beta"]["state"] == "suspended"
 
 
