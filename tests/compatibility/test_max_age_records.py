@@ -20,7 +20,7 @@ def test_the_previous_release_works_on_the_same_store(embedded, released):
     (notebook,) = (key for key, data in embedded.issued().items() if data["name"] == "notebook")
     embedded.put(old_key)
     assert embedded.call("adopt", "billing-api").exit_code == 0
-    assert embedded.call("keys", "limit", notebook, "5").exit_code == 0
+    assert embedded.call("keys", "limit", notebook, "5/never").exit_code == 0
     assert "spend/max-age-" in embedded.audit.read_text()
 
     previous = Program(embedded, released(PREVIOUS))

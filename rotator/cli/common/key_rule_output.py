@@ -37,8 +37,6 @@ def print_rule_preview(preview: RulePreview, writes_per_minute: int) -> None:
             f"Every unmanaged key without a limit gets {format_limit(rule.limit, rule.reset)}, "
             "including future keys."
         )
-    if rule.limit and rule.reset is None:
-        echo("That limit never resets. For one that does, add a period, as in --default 50/month.")
     if rule.disables:
         echo(
             "An unmanaged key that reaches its limit is disabled until the limit resets or is "

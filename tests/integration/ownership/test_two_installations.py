@@ -168,7 +168,7 @@ def revocation(copy):
 
 def rule_for_unmanaged_keys(copy):
     copy.run("rotate --all")
-    assert "`copy_of`" in copy.run("keys limit --default 1 --over-limit disable --yes")
+    assert "`copy_of`" in copy.run("keys limit --default 1/day --over-limit disable --yes")
     assert copy.stand.document("plan")["unmanaged_changes"] == []
     copy.settle()
     copy.run("status")
@@ -193,7 +193,7 @@ def replaced_key(copy):
 
 def keys_commands(copy):
     copy.run("rotate --all")
-    for command in ("keys limit {hash} 1 --yes", "keys disable {hash} --yes"):
+    for command in ("keys limit {hash} 1/day --yes", "keys disable {hash} --yes"):
         copy.run_for_each(command, 1, ["marked"])
         copy.run_for_each(command, 0, ["unmarked"])
     copy.account.set_disabled(key_hash(copy.keys["marked"]), disabled=True)

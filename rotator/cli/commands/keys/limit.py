@@ -92,7 +92,7 @@ def _parse_limit_or_default(value: str) -> Amount | Literal["default"]:
     metavar="NAME|HASH",
     help="Take back an --except, so that the rule covers those keys again. Can be repeated.",
 )
-@reset_option("the key's current period, or else never")
+@reset_option("the period of the current limit. A first limit needs a period")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def set_limit(
@@ -110,7 +110,7 @@ def set_limit(
     """Set the spending limit of a key that no target uses. OpenRouter enforces the limit.
 
     Pass a unique name or the start of a hash from `rotator keys`. If a value such as `db` is both,
-    the hash takes precedence. AMOUNT is in US dollars, such as 50 or 50/month. `none` removes the
+    the hash takes precedence. AMOUNT is in US dollars, such as 50/month. `none` removes the
     limit, and `default` makes the key follow the default limit. What the key has already spent in
     the period counts. The command needs a configuration, because it records the change in the audit
     trail.

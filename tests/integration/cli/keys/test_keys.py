@@ -360,7 +360,7 @@ def test_a_limit_is_not_set_if_it_is_invalid_or_declined_or_for_a_managed_key(
     assert managed.exit_code == 1
     assert "billing-api serves it: use `rotator add --name billing-api --limit" in managed.stderr
     monkeypatch.setattr(os, "isatty", lambda _: True)
-    arguments = ["--config", str(stand.path), "keys", "limit", key, "5"]
+    arguments = ["--config", str(stand.path), "keys", "limit", key, "5/never"]
     declined = run_cli(*arguments, stdin="n\n")
     assert declined.exit_code == 1
     assert "(notebook) has spent $0 this month. Change its limit from none to $5" in declined.stderr

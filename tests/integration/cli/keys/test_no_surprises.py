@@ -71,7 +71,7 @@ def test_a_preview_does_not_warn_about_a_key_that_has_been_idle_since_a_burst(st
     ],
 )
 def test_an_amount_is_read_as_people_type_it(stand, typed, expected):
-    key = make_key(stand, "app")
+    key = make_key(stand, "app", limit=1)
     assert "undo" not in limit(stand, "app", typed)
     assert limits(stand)[key] == expected
 
@@ -98,7 +98,7 @@ def test_what_a_shell_leaves_and_what_is_ambiguous_is_refused(stand, words, left
         ("app none", "app"),
         ("app 7.5/week", "app"),
         ("app none", "--default"),
-        ("--default 9", "--default"),
+        ("--default 9/never", "--default"),
         ("--over-limit disable --except other", "--default"),
     ],
 )
@@ -329,7 +329,7 @@ def test_a_key_that_is_pasted_as_a_name_is_masked_but_still_matches(stand):
     name = "sk-or-v1-" + "0123456789abcdef" * 4
     key = make_key(stand, name)
     outputs = [stand.call("keys", *words).output for words in ((), ("--csv",), ("--json",))]
-    for output in (*outputs, limit(stand, name, "5"), quote_untrusted(f"{'x' * 38} {name}")):
+    for output in (*outputs, limit(stand, name, "5/never"), quote_untrusted(f"{'x' * 38} {name}")):
         assert "sk-or-***" in output
         assert "0123456789" not in output
     assert limits(stand)[key] == (5, None)

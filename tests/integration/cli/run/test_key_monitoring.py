@@ -75,7 +75,7 @@ def test_unmanaged_keys_are_reported_once_and_their_names_stay_text(stand: Stand
 
     spend(stand, stand.make_key("capped"), 8)
     (capped,) = (key for key, data in stand.issued().items() if data["name"] == "capped")
-    stand.call("keys", "limit", capped, "10")
+    stand.call("keys", "limit", capped, "10/never")
     run(stand)
     assert '"capped" has spent 75% of its limit' in sent[1]
 
@@ -247,7 +247,7 @@ def test_only_the_chosen_thresholds_notify_even_if_spending_jumps_past_them(
     else:
         stand.path.write_text(text.replace("warn_", f"notify_at = {notify_at}\nwarn_"))
         value = stand.make_key("capped")
-        stand.call("keys", "limit", "capped", "10")
+        stand.call("keys", "limit", "capped", "10/never")
     for amount in (5, 4, 1):
         spend(stand, value, amount)
         run(stand)
@@ -326,7 +326,7 @@ def test_a_surge_that_begins_at_noon_is_notified_once_despite_a_limit(
     stand.sandbox.vault.write("rotator/spend/days", {"keys": {"damaged": [1]}})
     stand.times.shift -= timedelta(days=14)
     value = stand.make_key("evals")
-    stand.call("keys", "limit", "evals", "5000")
+    stand.call("keys", "limit", "evals", "5000/never")
     if owner == "target":
         stand.put(value)
     counts = []
