@@ -40,5 +40,6 @@ def test_each_command_accepts_and_rejects_the_same_spellings(stand, command):
         return key["limit"], key["limit_reset"]
 
     assert {spelling: set_limit(spelling) for spelling in ACCEPTED} == ACCEPTED
-    assert [set_limit(word)[0] for word in ("none", "9", "unlimited")] == [None, 9, None]
+    words = ("9", "none", "9/day", "unlimited")
+    assert [set_limit(word)[0] for word in words] == [9, None, 9, None]
     assert {stand.call(*prefix, *spelling.split()).exit_code for spelling in REJECTED} == {2}
