@@ -69,6 +69,12 @@ def leave_credits(amount):
     return spend_on_a_deleted_key
 
 
+def warn_below_100(stand, balance=25):
+    setting = "[openrouter]\nwarn_credits_below = 100\n"
+    stand.path.write_text(stand.path.read_text().replace("[openrouter]\n", setting))
+    stand.sandbox.account.total_credits = balance
+
+
 def spend_budget(stand):
     account = stand.sandbox.account
     account.budgets.append(Budget("workspace", account.default_workspace, 5))
@@ -136,6 +142,7 @@ ROWS = {
         "notification page systemd status",
     ),
     ProblemKind.CREDITS_LOW: (leave_credits(120), "will run out within a week", EVERYWHERE),
+    ProblemKind.CREDITS_BELOW_THRESHOLD: (warn_below_100, "balance is low", EVERYWHERE),
     ProblemKind.CREDENTIAL_EXPIRING: (
         let_management_key_expire,
         "credentials will expire|management key: accepted, expires in",
@@ -251,6 +258,26 @@ def test_almost_exhausted_credits_change_only_the_exit_code_of_status(stand, sen
     assert [stand.call(*words).exit_code for words in commands] == [0, 3, 0, 0]
 
 
+def test_each_fall_of_a_quiet_accounts_balance_is_notified_once(stand, sent):
+    warn_below_100(stand)
+    for balance in (100, 25, 20, 500, 40):
+        stand.sandbox.account.total_credits = balance
+        stand.times.shift += timedelta(hours=1)
+        assert stand.call("run", "--once").exit_code == 0
+    balances = re.findall(r"the account has \$(\d+), which is less than \$100", "\n".join(sent))
+    assert balances == ["25", "40"]
+
+
+def test_the_metrics_have_the_balance_only_if_it_is_known(stand):
+    stand.sandbox.account.total_credits = 25.5
+    with running(stand) as daemon:
+        eventually(lambda: daemon.state.credit, "the daemon has read the balance")
+        metrics = web_views(daemon)[1]
+        assert b"\nrotator_account_credit_dollars 25.5\n" in metrics.render()
+        daemon.state.credit = None
+        assert b"\nrotator_account_credit_dollars " not in metrics.render()
+
+
 def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(
     stand, sent, receiver, monkeypatch, tmp_path_factory
 ):
@@ -279,7 +306,10 @@ def test_a_mutant_daemon_that_sends_no_alert_about_the_rule_is_caught(
 
 
 @pytest.mark.table
-@pytest.mark.parametrize("kind", [ProblemKind.CREDITS_LOW, ProblemKind.UNUSUAL_SPENDING])
+@pytest.mark.parametrize(
+    "kind",
+    [ProblemKind.CREDITS_LOW, ProblemKind.CREDITS_BELOW_THRESHOLD, ProblemKind.UNUSUAL_SPENDING],
+)
 def test_a_warning_is_a_note_that_changes_no_exit_code_and_stores_nothing(stand, sent, kind):
     cause, pattern, _ = ROWS[kind]
     cause(stand)

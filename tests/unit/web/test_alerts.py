@@ -35,6 +35,7 @@ OWN_METRICS = {
 """The kinds of problems whose rule reads another metric than `rotator_problems`."""
 
 EXEMPTIONS = {
+    ProblemKind.CREDITS_BELOW_THRESHOLD: "It is an early reminder, and the forecast has a rule.",
     ProblemKind.RULE_FAILED: "It affects no target, and the next pass retries it.",
     ProblemKind.THRESHOLD_HOOK_FAILING: "It rejects no request, and the events are retried.",
     ProblemKind.POLICY_MISSING: "It asks for a choice, and every key keeps working.",

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.monitoring.alerts import find_new_alerts, mark_alerts_sent
 from rotator.core.spending.credit import (
     CreditBalance,
     CreditReading,
@@ -91,3 +92,25 @@ def test_low_credits_are_an_outage_once_requests_can_fail(remaining, title, is_o
 def test_grants_are_notified_only_if_nothing_else_is_left(remaining, grants, is_notified):
     alerts = CreditBalance(NOW, remaining, grants=grants).report().build_alerts()
     assert bool(alerts["*credit grants"].alerts) is is_notified
+
+
+@pytest.mark.parametrize(
+    ("remaining", "warn_below", "kinds"),
+    [
+        (25.0, None, []),
+        (99.999, 100.0, []),
+        (99.99, 100.0, ["CREDITS_BELOW_THRESHOLD"]),
+        (-0.2, 100.0, ["CREDITS_EXHAUSTED"]),
+    ],
+)
+def test_a_balance_below_the_threshold_is_a_problem(remaining, warn_below, kinds):
+    problems = CreditBalance(NOW, remaining).report(warn_below).problems
+    assert [problem.kind.name for problem in problems] == kinds
+
+
+@pytest.mark.parametrize(("remaining", "warn_below"), [(25.0, None), (25.0, 10.0), (0.0, 100.0)])
+def test_neither_another_threshold_nor_exhaustion_repeats_the_warning(remaining, warn_below):
+    low = CreditBalance(NOW, 25.0).report(100.0).build_alerts()
+    other = CreditBalance(NOW + DAY, remaining).report(warn_below).build_alerts()
+    sent = mark_alerts_sent(mark_alerts_sent({}, low, NOW), other, NOW + DAY)
+    assert not list(find_new_alerts(sent, low))
