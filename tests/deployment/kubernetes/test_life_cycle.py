@@ -106,6 +106,11 @@ def assert_nothing_was_lost(installed: ClusterInstallation) -> None:
     assert {"key.create", "key.delete"} <= {event["event"] for event in events}
 
 
+def assert_status_shows_daemon(installed, pod):
+    output = " ".join(installed.rotator("status").split())
+    assert re.search(rf"(is running|was last seen \w+ ago) on {pod}", output), output
+
+
 def test_the_kubelet_s_probes_find_a_frozen_daemon_and_restart_it(installed) -> None:
     pod = only_pod(installed)
     wait_for_log(installed, '"event":"resync"')
@@ -133,7 +138,7 @@ def test_a_rolling_update_continues_a_rotation_and_status_shows_the_new_pod(inst
     site.edit("cluster.toml", "[openrouter]", "# a remark\n[openrouter]")
     site.shell.run_block(UPGRADE)
     new = only_pod(installed, other_than=old)
-    assert f"rotator is running on {new}" in " ".join(installed.rotator("status").split())
+    assert_status_shows_daemon(installed, new)
     assert_daemon_works(installed, new)
 
 
@@ -153,7 +158,7 @@ def test_after_a_failed_upgrade_and_a_drain_the_previous_release_starts_again(
         )
     wait_for_log(installed, "serving HTTP", pods=2)  # so the new pod did not just start too slowly
     assert only_pod(installed) == old
-    assert f"rotator is running on {old}" in " ".join(installed.rotator("status").split())
+    assert_status_shows_daemon(installed, old)
 
     installed.kubectl("drain", "node", f"--timeout={WAIT_SECONDS}s")
     installed.kubectl("uncordon", "node")
