@@ -95,6 +95,14 @@ def test_customers_whose_group_is_missing_from_the_configuration_are_reported(
     assert "The configuration has no [[group]] for clients/acme, clients/beta: " in output
 
 
+def test_a_group_with_an_invalid_value_is_not_called_lost(newcomer):
+    text = newcomer.file.read_text()
+    newcomer.file.write_text(text.replace("[[group]]\n", '[[group]]\nmax_limit = "many"\n'))
+    result = newcomer.rotator("status")
+    assert (result.exit_code, "max_limit" in result.output) == (2, True)
+    assert "no [[group]] for" not in result.output
+
+
 def test_one_customers_console_limit_does_not_become_the_limit_of_a_recovered_group(newcomer):
     account, bearer = newcomer.sandbox.account, f"Bearer {newcomer.sandbox.management_key}"
     newcomer.sandbox.vault.write(
