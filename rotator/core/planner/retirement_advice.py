@@ -25,7 +25,7 @@ from rotator.core.rules.spending_readings import (
     is_spending_late,
 )
 from rotator.core.rules.switching.evidence import find_free_use, is_awaiting_switch
-from rotator.core.rules.switching.findings import OLD_KEY_RUNBOOK, advise_restart
+from rotator.core.rules.switching.findings import OLD_KEY_RUNBOOK, advise_on_push, advise_restart
 from rotator.core.rules.switching.proof_wait import (
     awaits_own_proof,
     is_awaiting_proof,
@@ -125,7 +125,7 @@ def _find_unproven_idle_start(snapshot: Snapshot, entry: RetiringKey) -> datetim
 def _advise_on_idle_application(snapshot: Snapshot, entry: RetiringKey) -> str:
     proof = "been used since" if find_free_use(snapshot, entry) else "made a paid request"
     if awaits_own_proof(snapshot, entry):
-        step = "If the application still runs, restart it."
+        step = f"If the application still runs, {advise_on_push(snapshot) or 'restart it'}."
         if snapshot.target.is_customer:
             step = "If the customer has not left, give the customer the new key."
         return f"No newer key has {proof}. {step}"
