@@ -192,9 +192,24 @@ def _change_limit(
             "The key is still disabled. If its limit was the only reason, the next run enables it. "
             f"To do that now, run `{format_command('run', '--once')}`."
         )
-    if is_in_doubt:
-        previous = format_amount(before.limit, before.limit_reset)
-        print_undo(format_command("keys", "limit", short_hash(before.hash), previous))
+    if is_in_doubt or (_may_allow_more(before, limit) and not request.is_default):
+        _print_way_back(config, before)
+
+
+def _may_allow_more(key: IssuedKey, limit: KeyLimit) -> bool:
+    """Return whether a new limit is higher than the key's, or has another period."""
+    if key.limit is None:
+        return False
+    return limit.amount is None or limit.amount > key.limit or limit.reset != key.limit_reset
+
+
+def _print_way_back(config: Config, before: IssuedKey) -> None:
+    """Print the command that restores a key's limit. An amount would not follow the default."""
+    previous = format_amount(before.limit, before.limit_reset)
+    if before.limit is not None and config.key_rule and config.key_rule.has_capped(before):
+        previous = "default"
+    echo("The change has no end date.")
+    print_undo(format_command("keys", "limit", short_hash(before.hash), previous))
 
 
 def _change_rule(
