@@ -12,7 +12,7 @@ import subprocess
 import termios
 import threading
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from shutil import which
@@ -54,6 +54,22 @@ _UNREAD_INPUT = (
 _STORE_READER_ADVICE = (
     ". Only if it reads the key from the store itself, begin it with `cat > /dev/null;`"
 )
+
+
+def choose_hook_path(environ: Mapping[str, str]) -> str:
+    """Return the current PATH, with each link that ends with the session replaced by its target.
+
+    For example, fnm gives each shell its own link to the selected version of Node.js.
+    """
+    runtime = environ.get("XDG_RUNTIME_DIR")
+
+    def is_temporary(entry: Path) -> bool:
+        return "fnm_multishells" in entry.parts or bool(runtime and entry.is_relative_to(runtime))
+
+    entries = (environ.get("PATH", "").strip() or os.defpath).split(os.pathsep)
+    return os.pathsep.join(
+        os.path.realpath(entry) if is_temporary(Path(entry)) else entry for entry in entries
+    )
 
 
 def describe_missing_program(

@@ -8,17 +8,15 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Protocol
 
-from rotator.adapters.hooks.command import INHERITED_ENV_VARS
-from rotator.config.editor import SHELL
+from rotator.config.editor import SHELL, ShellHook
 from rotator.core.formatting import format_names
 from rotator.services.hook_analysis.compose_advice import list_compose_warnings
 from rotator.services.hook_analysis.compose_variables import read_project_file
 from rotator.services.hook_analysis.hook_commands import (
-    SimpleCommand,
     describe_root_risk,
     find_missing_program,
+    list_provided_variables,
     parse_script,
 )
 
@@ -27,10 +25,8 @@ _PROXY_VARIABLES = ("HTTPS_PROXY", "https_proxy")
 _VARIABLES_BY_PROGRAM: Mapping[str, tuple[str, ...]] = {
     "aws": ("AWS_*", *_PROXY_VARIABLES),
     "az": ("AZURE_*", *_PROXY_VARIABLES),
-    "docker": _CONTAINER_VARIABLES,
-    "docker-compose": _CONTAINER_VARIABLES,
-    "fly": ("FLY_*", *_PROXY_VARIABLES),
-    "flyctl": ("FLY_*", *_PROXY_VARIABLES),
+    **dict.fromkeys(("docker", "docker-compose", "podman", "podman-compose"), _CONTAINER_VARIABLES),
+    **dict.fromkeys(("fly", "flyctl"), ("FLY_*", *_PROXY_VARIABLES)),
     "gcloud": ("CLOUDSDK_*", "GOOGLE_APPLICATION_CREDENTIALS", *_PROXY_VARIABLES),
     "gh": ("GH_*", "GITHUB_TOKEN", "GITHUB_ENTERPRISE_TOKEN", *_PROXY_VARIABLES),
     "glab": ("GITLAB_HOST", "GITLAB_TOKEN", "GLAB_*", *_PROXY_VARIABLES),
@@ -38,8 +34,6 @@ _VARIABLES_BY_PROGRAM: Mapping[str, tuple[str, ...]] = {
     "kubectl": ("KUBECONFIG", *_PROXY_VARIABLES),
     "netlify": ("NETLIFY_*", *_PROXY_VARIABLES),
     "pm2": ("PM2_*",),
-    "podman": _CONTAINER_VARIABLES,
-    "podman-compose": _CONTAINER_VARIABLES,
     "railway": ("RAILWAY_*", *_PROXY_VARIABLES),
     "ssh": ("SSH_AUTH_SOCK",),
     "supervisorctl": (),
@@ -49,18 +43,6 @@ _VARIABLES_BY_PROGRAM: Mapping[str, tuple[str, ...]] = {
 }
 """The variables that tell a program where to connect and how to log in, as glob patterns."""
 
-_FOREGROUND_COMMAND = re.compile(
-    r"""
-    (npm|pnpm|yarn|bun)\ (run\ )?(start|dev|serve)
-    | (node|bun|python[\d.]*)\ (\S*/)?(app|bot|index|main|server)\.(py|[cm]?js|ts)
-    | (python[\d.]*\ -m\ )?(uvicorn|gunicorn|hypercorn|litellm|(flask|streamlit)\ run)
-    | (\S+\ )?manage\.py\ runserver | next\ (start|dev) | pm2-runtime | pm2\ logs
-    | pm2\ .*--no-daemon | (docker|podman)\ start\ (-a|--attach)
-    | (tail|journalctl|(docker|podman)\S*\ (.*\ )?logs)\ (.*\ )?(-f|--follow)
-    """,
-    re.VERBOSE,
-)
-_RETURNING_OPTION = re.compile(r"-[a-zA-Z]*d[a-zA-Z]*|-D|--(detach(=true)?|wait|daemon|nostream)")
 _ECOSYSTEM_SUFFIXES = frozenset({".js", ".cjs", ".mjs", ".json", ".json5", ".yml", ".yaml"})
 _ECOSYSTEM_NAME = re.compile(r"ecosystem|pm2|^process\.")
 _ECOSYSTEM_CONTENT = re.compile(r"""\bapps["']?\s*:""")
@@ -72,36 +54,22 @@ _SYSTEMD_RELOAD = re.compile(r"daemon-re(load|exec)\b.*[;&\n]\s*\S")
 PUBLIC_VARIABLE = re.compile(r"\b(VITE|GATSBY|(REACT|VUE)_APP|(NEXT_|NUXT_|EXPO_)?PUBLIC)_\w+")
 """A variable that a web framework's build publishes."""
 
-_SET_BY_SHELL = frozenset({"PWD", "OLDPWD", "IFS", "PPID"})
 _COMMAND_SEPARATOR = re.compile(r"[;&|\n()]")
 _VARIABLE_REFERENCE = re.compile(r"(?<!\\)\$\{?([A-Za-z_][A-Za-z0-9_]*)")
-_VARIABLE_ASSIGNMENT = re.compile(r"(?<![\w$-])([A-Za-z_][A-Za-z0-9_]*)=(?![\"']?\$\{?\1\b)")
 
 
-class HookRequest(Protocol):
-    """What `add` was asked to deliver, and where it runs."""
-
-    @property
-    def directory(self) -> Path: ...
-    @property
-    def files(self) -> Sequence[Path]: ...
-    @property
-    def restarts(self) -> Sequence[str]: ...
-    @property
-    def pushes(self) -> Sequence[str]: ...
-
-
-def list_command_warnings(request: HookRequest, environ: Mapping[str, str]) -> Iterator[str]:
-    """Yield each reason why one of the request's commands may fail or do harm as a hook."""
-    directory = request.files[0].parent if request.files else request.directory
-    files = [str(file) for file in request.files]
+def list_command_warnings(
+    hooks: Sequence[ShellHook], files: Sequence[str], environ: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield each reason why one of the hooks may fail to deliver the key of the files."""
+    restarts = [hook.command for hook in hooks if not hook.is_push]
     # Restart commands run in order, so one `daemon-reload` also serves the later commands.
-    yield from list_restart_warnings("\n".join(request.restarts), files)
-    for script in request.pushes or request.restarts:
-        yield from _list_script_warnings(script, directory, files, environ)
-    for variable in PUBLIC_VARIABLE.finditer("\n".join(request.pushes)):
-        if re.search("KEY|TOKEN|SECRET", variable[0]):  # a push may also set other variables
-            yield describe_public_variable(variable[0])
+    yield from list_restart_warnings("\n".join(restarts), files)
+    for hook in hooks:
+        yield from _list_hook_warnings(hook, files, environ)
+        for variable in PUBLIC_VARIABLE.finditer(hook.command if hook.is_push else ""):
+            if re.search("KEY|TOKEN|SECRET", variable[0]):  # a push may also set other variables
+                yield describe_public_variable(variable[0])
 
 
 def describe_public_variable(variable: str) -> str:
@@ -112,11 +80,12 @@ def describe_public_variable(variable: str) -> str:
     )
 
 
-def _list_script_warnings(
-    script: str, directory: Path, files: Sequence[str], environ: Mapping[str, str]
+def _list_hook_warnings(
+    hook: ShellHook, files: Sequence[str], environ: Mapping[str, str]
 ) -> Iterator[str]:
-    path = choose_hook_path(environ)
-    if missing := find_missing_program((*SHELL, script), directory, path):
+    script = hook.command
+    directory = Path(hook.directory)
+    if missing := find_missing_program((*SHELL, script), directory, hook.path):
         program, problem = missing
         yield (
             f"{program}: {problem}. The command runs in {directory}, and will fail"
@@ -129,64 +98,10 @@ def _list_script_warnings(
             f"{format_names(variables, 10)}. If it needs such a variable, let the command load "
             "it from a file, as in `set -a; . ~/deploy.env; COMMAND`"
         )
-    commands = parse_script(script, directory)
-    names = {command.name for command in commands}
-    if "source" in names:
-        yield "the command runs in `sh`, which may not know `source`: write `. ./FILE` instead"
-    if any(map(_uses_current_context, commands)):
-        yield (
-            "kubectl uses whichever context is current at a rotation, so the command could reach "
-            "another cluster: add --context NAME"
-        )
-    provided = None if names & {".", "source", "eval"} else _list_provided_variables(script)
-    for command in commands:
-        if warning := describe_foreground_command(command):
-            yield warning
-        if command.is_compose:
-            yield from list_compose_warnings(command, files, environ, provided)
-    if os.geteuid() == 0 and (risk := describe_root_risk((*SHELL, script), directory, path)):
+    for command in parse_script(script, directory):
+        yield from list_compose_warnings(command, files, environ)
+    if os.geteuid() == 0 and (risk := describe_root_risk((*SHELL, script), directory, hook.path)):
         yield risk
-
-
-def _uses_current_context(command: SimpleCommand) -> bool:
-    has_option = any(word.startswith(("--context", "--dry-run")) for word in command.words)
-    return command.name == "kubectl" and not has_option
-
-
-def choose_hook_path(environ: Mapping[str, str]) -> str:
-    """Return the current PATH, with each link that ends with the session replaced by its target.
-
-    For example, fnm gives each shell its own link to the selected version of Node.js.
-    """
-    runtime = environ.get("XDG_RUNTIME_DIR")
-
-    def is_temporary(entry: Path) -> bool:
-        return "fnm_multishells" in entry.parts or bool(runtime and entry.is_relative_to(runtime))
-
-    entries = (environ.get("PATH", "").strip() or os.defpath).split(os.pathsep)
-    return os.pathsep.join(
-        os.path.realpath(entry) if is_temporary(Path(entry)) else entry for entry in entries
-    )
-
-
-def describe_foreground_command(command: SimpleCommand) -> str:
-    """Return a warning if a command probably runs until it is stopped, or else ""."""
-    words = command.words
-    if command.may_be_in_background or any(map(_RETURNING_OPTION.fullmatch, words)):
-        return ""
-    is_run = command.name in {"docker", "podman"} and words[1:2] == ("run",) and "--rm" not in words
-    line = " ".join((command.name, *words[1:], ""))
-    known = _FOREGROUND_COMMAND.match(line)
-    if is_run or (command.is_compose and "up" in words):
-        advice = "Add -d"
-    elif known is not None and line[known.end()] == " ":
-        advice = "Use a command that returns, such as `systemctl --user restart NAME`"
-    else:
-        return ""
-    return (
-        f"{command.name} seems to stay in the foreground. A hook must exit: at its timeout, rotator "
-        f"kills the command, and with it an application that the command runs. {advice}"
-    )
 
 
 def list_restart_warnings(command: str, key_files: Sequence[str] = ()) -> Iterator[str]:
@@ -265,17 +180,13 @@ def list_missing_variables(command: str, environ: Mapping[str, str]) -> list[str
         for pattern in _VARIABLES_BY_PROGRAM[program]
     }
     patterns.update(_VARIABLE_REFERENCE.findall(command))
-    available = _list_provided_variables(command)
+    available = list_provided_variables(command)
     return sorted(
         name
         for name, value in environ.items()
         if value and name not in available
         if any(fnmatchcase(name, pattern) for pattern in patterns)
     )
-
-
-def _list_provided_variables(command: str) -> set[str]:
-    return {*INHERITED_ENV_VARS, *_SET_BY_SHELL, *_VARIABLE_ASSIGNMENT.findall(command)}
 
 
 def _split_commands(command: str) -> list[set[str]]:

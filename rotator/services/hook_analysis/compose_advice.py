@@ -1,9 +1,9 @@
-"""Warns about what a Compose project needs, and a hook's command does not provide."""
+"""Finds what a Compose project needs, and a hook's command does not provide."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from rotator.core.formatting import format_names
@@ -22,30 +22,16 @@ _MOUNT = re.compile(
 
 
 def list_compose_warnings(
-    command: SimpleCommand,
-    key_files: Sequence[str],
-    environ: Mapping[str, str],
-    provided: Collection[str] | None,
+    command: SimpleCommand, key_files: Sequence[str], environ: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield the warnings about a Compose command, if it creates containers from readable files.
-
-    Args:
-        provided: the variables that the hook has, or None if it loads some from a file.
-    """
+    """Yield the warnings about a Compose command, if it creates containers from readable files."""
     files = find_compose_files(command)
     if "up" not in command.words or not files:
         return
-    texts = read_compose_files(files)
-    text = "\n".join(texts.values())
-    project = (*command.list_option_paths("--project-directory"), files[0].parent)[0]
-    env_files = command.list_option_paths("--env-file") or [project / ".env"]
-    defined = parse_env_file("\n".join(map(read_project_file, env_files)))
-    if provided is not None and (names := list_lost_variables(texts, env_files, environ, provided)):
-        yield (
-            f"{files[0]} takes {format_names(names, 10)} from the shell, but hooks do not inherit "
-            "your environment, so Compose would recreate the containers with blank or other "
-            f"values. Set each such variable in {env_files[0]}"
-        )
+    if warning := describe_lost_variables(command, environ, is_set=False):  # they may be optional
+        yield warning
+    text = "\n".join(read_compose_files(files).values())
+    defined = parse_env_file("\n".join(map(read_project_file, _list_env_files(command, files))))
     has_interpolated_key = any(
         name in text and "sk-or-" in value for name, value in defined.items()
     )
@@ -69,13 +55,36 @@ def list_compose_warnings(
     selects_services = (
         any(word.startswith("--profile") for word in command.words)
         or any(not word.startswith("-") for word in after_up)
-        or "COMPOSE_PROFILES" in {*defined, *(provided or ())}
+        or "COMPOSE_PROFILES" in {*defined, *(command.variables or ())}
     )
     if _has_setting(text, "profiles") and not selects_services:
         yield (
             f"the command leaves out each service in {files[0]} that has `profiles`. If such a "
             "service uses the key, add --profile NAME before `up`"
         )
+
+
+def describe_lost_variables(
+    command: SimpleCommand, environ: Mapping[str, str], *, is_set: bool
+) -> str:
+    """Return which variables `up` would lack, among those that the shell has or lacks too, or ""."""
+    files = find_compose_files(command)
+    if "up" not in command.words or not files or command.variables is None:
+        return ""
+    env_files = _list_env_files(command, files)
+    lost = list_lost_variables(read_compose_files(files), env_files, environ, command.variables)
+    if not (names := [name for name in lost if bool(environ.get(name)) is is_set]):
+        return ""
+    return (
+        f"{files[0]} takes {format_names(names, 10)} from the shell: set each such variable in "
+        f"{env_files[0]}. Hooks do not inherit your environment, so Compose would recreate the "
+        "containers with blank or other values"
+    ) + (". If the shell's value is not meant for them, unset it" if is_set else "")
+
+
+def _list_env_files(command: SimpleCommand, files: Sequence[Path]) -> list[Path]:
+    project = (*command.list_option_paths("--project-directory"), files[0].parent)[0]
+    return command.list_option_paths("--env-file") or [project / ".env"]
 
 
 def _has_setting(text: str, name: str) -> bool:

@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
+from string import Template
 
 from rotator.adapters import application_files
 from rotator.env_file import parse_env_file
@@ -84,6 +85,8 @@ def list_lost_variables(
         name
         for name in used
         if environ.get(name) and environ[name] != defined.get(name)
+        # A shell that has loaded the file has expanded its references.
+        if environ[name] != Template(defined.get(name, "")).safe_substitute({**environ, **defined})
         # The file's key is the one that rotator keeps current.
         if "sk-or-" not in defined.get(name, "")
     }

@@ -1,17 +1,20 @@
-"""Refuses a delivery that would store an empty value, reach another account or block a file."""
+"""Refuses a delivery that would lose a value, reach another account or stop an application."""
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
-from collections.abc import Iterable, Mapping, Sequence
-from pathlib import PurePath
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from shutil import which
 
 from rotator.adapters.hooks.command import INHERITED_ENV_VARS
+from rotator.config.editor import ShellHook
 from rotator.core.formatting import format_names
 from rotator.services.common.errors import ChangeRefusedError
+from rotator.services.hook_analysis.compose_advice import describe_lost_variables
+from rotator.services.hook_analysis.compose_variables import read_project_file
+from rotator.services.hook_analysis.hook_commands import SimpleCommand, parse_script
 from rotator.services.hook_analysis.shell_analysis import (
     InputUse,
     ShellAnalysis,
@@ -34,9 +37,8 @@ _TRANSPARENT_COMMAND = re.compile(
 _DESTINATION_SETTINGS = (
     ("aws", ("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_ACCESS_KEY_ID"), ("--profile",)),
     ("aws", ("AWS_REGION", "AWS_DEFAULT_REGION"), ("--region",)),
-    ("docker", ("DOCKER_CONTEXT", "DOCKER_HOST"), ("--context", "--host", "-H")),
-    ("fly", ("FLY_APP",), ("--app", "-a")),
-    ("flyctl", ("FLY_APP",), ("--app", "-a")),
+    ("docker|docker-compose", ("DOCKER_CONTEXT", "DOCKER_HOST"), ("--context", "--host", "-H")),
+    ("fly|flyctl", ("FLY_APP",), ("--app", "-a")),
     ("gcloud", ("CLOUDSDK_CORE_PROJECT", "CLOUDSDK_ACTIVE_CONFIG_NAME"), ("--project",)),
     ("gh", ("GH_HOST",), ()),
     ("gh", ("GH_REPO",), ("--repo", "-R", "--org", "-o")),
@@ -47,32 +49,106 @@ _DESTINATION_SETTINGS = (
     ("vault", ("VAULT_NAMESPACE",), ("-namespace", "-ns")),
     ("wrangler", ("CLOUDFLARE_ACCOUNT_ID",), ()),
 )
-"""A program, the variables that choose one part of its destination, and the options that make those
-variables irrelevant.
-"""
+"""A program's names, variables that choose a part of its destination, and options that override them."""
+
+_FOREGROUND_COMMAND = re.compile(
+    r"""
+    ( (npm|pnpm|yarn|bun)\ (run\ )?(start|dev|serve)
+    | (node|bun|python[\d.]*)\ (\S*/)?(app|bot|index|main|server)\.(py|[cm]?js|ts)
+    | (python[\d.]*\ -m\ )?(uvicorn|gunicorn|hypercorn|litellm|(flask|streamlit)\ run)
+    | (\S+\ )?manage\.py\ runserver | next\ (start|dev) | pm2-runtime | pm2\ logs
+    | pm2\ .*--no-daemon | (docker|podman)\ start\ (-a|--attach)
+    | (tail|journalctl|(docker|podman)\S*\ (.*\ )?logs)\ (.*\ )?(-f|--follow) )\ """,
+    re.VERBOSE,
+)
+_RETURNING_ARGUMENT = re.compile(
+    r"-[a-zA-Z]*d[a-zA-Z]*|-D|--(detach(=true)?|wait|daemon|nostream|no-start|check-config)"
+    r"|--exit-code-from.*|migrate|reload|restart|stop"
+)
+_CURL_FAIL_OPTION = re.compile(r"--fail(-with-body)?|-[a-zA-Z]*f[a-zA-Z]*")
+_CLUSTER_OPTIONS = ("--context", "--cluster=", "--server=", "--dry-run", "kustomize")
+_CONTEXT_SWITCH = re.compile(r"use-context|kubectx|update-kubeconfig|get-credentials")
+_KUBECONFIG = re.compile(r"""\bKUBECONFIG=["']?([^\s"';&:]+)""")
 
 
-def require_safe_pushes(
-    pushes: Iterable[str], environ: Mapping[str, str], *, has_store_file: bool
+def require_safe_commands(
+    hooks: Sequence[ShellHook], environ: Mapping[str, str], *, has_store_file: bool
 ) -> None:
-    """Raise `ChangeRefusedError` if a push would store an empty value, or reach another account.
-
-    Args:
-        has_store_file: whether hooks get ``ROTATOR_FILE``, as they do with the embedded store.
-    """
+    """Raise `ChangeRefusedError` if a hook would do harm. `has_store_file` means ``ROTATOR_FILE``."""
     available = _ALWAYS_SET | {"ROTATOR_FILE"} if has_store_file else _ALWAYS_SET
-    problems = (_describe_harm(script, environ, available) for script in pushes)
-    if found := tuple(filter(None, problems)):
+    problems = (problem for hook in hooks for problem in _list_harms(hook, environ, available))
+    if found := dict.fromkeys(filter(None, problems)):
         raise ChangeRefusedError(*found)
 
 
-def _describe_harm(script: str, environ: Mapping[str, str], available: frozenset[str]) -> str:
-    """Return why a push command is refused, with what works instead, or ""."""
+def _list_harms(
+    hook: ShellHook, environ: Mapping[str, str], available: frozenset[str]
+) -> Iterator[str]:
+    """Yield the result of each check: why the hook is refused and what works instead, or ""."""
+    script = hook.command
     analysis = analyze_shell_command(script)
-    if harm := _describe_lost_key(script, analysis):
-        return harm
+    lost_key = _describe_lost_key(script, analysis) if hook.is_push else ""
+    yield lost_key or _describe_shell_dependence(hook, analysis, environ, available)
+    commands = parse_script(script.partition("<<")[0], Path(hook.directory))  # not a here-document
+    loaded = [read_project_file(dot.locate(dot.words[-1])) for dot in commands if dot.name == "."]
+    for command in commands:
+        yield describe_lost_variables(command, environ, is_set=True)
+        if command.is_compose or not hook.is_push:  # A push's `python3 main.py` stores the key.
+            yield _describe_foreground_command(command)
+        if command.name == "kubectl" and not _CONTEXT_SWITCH.search(script):
+            yield _describe_current_context(command, "\n".join((script, *loaded)), environ)
+    calls = analysis.commands or [(command.name, *command.words) for command in commands]
+    tests_status = "_code}" in script and any(call[0] in {"grep", "test", "["} for call in calls)
+    for call in calls if hook.is_push and not tests_status else ():
+        if call[0] == "curl" and not any(map(_CURL_FAIL_OPTION.fullmatch, call)):
+            yield (
+                "curl exits with 0 if the server rejects the key, which would count as a delivery: "
+                "write `curl --fail`, and do not hide its exit status with a later `|` or `;`"
+            )
+
+
+def _describe_foreground_command(command: SimpleCommand) -> str:
+    words = command.words
+    if command.may_be_in_background or any(map(_RETURNING_ARGUMENT.fullmatch, words)):
+        return ""
+    is_run = command.name in {"docker", "podman"} and words[1:2] == ("run",) and "--rm" not in words
+    if is_run or (command.is_compose and "up" in words):
+        advice = f"add -d after `{'run' if is_run else 'up'}`"
+    elif _FOREGROUND_COMMAND.match(" ".join((command.name, *words[1:], ""))):
+        advice = "use a service manager, or end the command with `> app.log 2>&1 &`"
+    else:
+        return ""
+    return (
+        f"{command.name} seems to stay in the foreground: {advice}. At the hook's timeout, rotator "
+        "would kill it, and any application that it runs. If it does exit, write `sh -c 'COMMAND'`"
+    )
+
+
+def _describe_current_context(
+    command: SimpleCommand, script: str, environ: Mapping[str, str]
+) -> str:
+    default = Path(environ.get("HOME", "/"), ".kube", "config")  # A pod has none.
+    named = (*_KUBECONFIG.findall(script), *environ.get("KUBECONFIG", "").split(":"))
+    assigned = (command.locate(name.replace("$HOME", "~")) for name in named if name)
+    file = (*command.list_option_paths("--kubeconfig"), *assigned, default)[0]
+    text = "" if _has_option(command.words, _CLUSTER_OPTIONS) else read_project_file(file)
+    current = re.search(r"""(?m)^current-context: *["']?([^\s"']+)""", text)
+    # Another file with a single context names the cluster, but logins add contexts to the default.
+    if current is None or (file != default and text.count(" context:") < 2):
+        return ""
+    return (
+        "kubectl uses whichever context is current at a rotation, so it could reach another "
+        f"cluster: add `--context {shlex.quote(current[1])}` to each kubectl command"
+    )
+
+
+def _describe_shell_dependence(
+    hook: ShellHook, analysis: ShellAnalysis, environ: Mapping[str, str], available: frozenset[str]
+) -> str:
+    script = hook.command
     programs = {command[0] for command in analysis.commands}
-    if "source" in programs and _is_sh_dash(environ):
+    shell = Path(which("sh", path=hook.path) or "sh").resolve().name
+    if "source" in programs and shell == "dash":
         return f"`{script}` runs in `sh`, which has no `source` here: write `. ./FILE` instead"
     if programs & {".", "source", "eval"}:
         return ""  # it may set any variable
@@ -83,20 +159,21 @@ def _describe_harm(script: str, environ: Mapping[str, str], available: frozenset
             f"not apply to arguments: write `export {name}=VALUE; COMMAND`"
         )
     if unset:
-        advice = "" if analysis.reads else f". If you mean the key, {_KEY_ADVICE}"
+        may_mean_key = hook.is_push and not analysis.reads
+        advice = f". If you mean the key, {_KEY_ADVICE}" if may_mean_key else ""
         return (
             f"hooks do not get {format_names(sorted(unset), 10)}, so `{script}` would use an empty "
             "value. Write the value itself, or load variables from a file, as in "
             f"`set -a; . ~/deploy.env; COMMAND`{advice}"
         )
-    names = _list_lost_destination_variables(analysis, environ)
-    if not names:
+    if not (names := _list_lost_destination_variables(analysis, environ)):
         return ""
-    cause = f"hooks do not get {format_names(names)}, so the push could reach another destination"
+    cause = f"hooks do not get {format_names(names)}, so the hook could reach another destination"
     if "AWS_ACCESS_KEY_ID" in names:  # a credential must not get into the configuration
         return f"{cause}: name the account with `aws --profile NAME`"
     settings = " ".join(f"{name}={shlex.quote(environ[name])}" for name in names)
-    return f"{cause}: use --push {shlex.quote(f'export {settings}; {script}')}"
+    option = "--push" if hook.is_push else "--restart"
+    return f"{cause}: use {option} {shlex.quote(f'export {settings}; {script}')}"
 
 
 def _describe_lost_key(script: str, analysis: ShellAnalysis) -> str:
@@ -125,11 +202,6 @@ def _describe_lost_key(script: str, analysis: ShellAnalysis) -> str:
     return ""
 
 
-def _is_sh_dash(environ: Mapping[str, str]) -> bool:
-    shell = which("sh", path=environ.get("PATH"))
-    return shell is not None and PurePath(os.path.realpath(shell)).name == "dash"
-
-
 def _list_lost_destination_variables(
     analysis: ShellAnalysis, environ: Mapping[str, str]
 ) -> list[str]:
@@ -138,7 +210,7 @@ def _list_lost_destination_variables(
         name
         for program, variables, options in _DESTINATION_SETTINGS
         for command in analysis.commands
-        if command[0] == program and not _has_option(command, options)
+        if re.fullmatch(program, command[0]) and not _has_option(command, options)
         if (analysis.assigned | analysis.passed).isdisjoint(variables)
         for name in variables
         if environ.get(name)
@@ -148,14 +220,3 @@ def _list_lost_destination_variables(
 
 def _has_option(command: Sequence[str], options: tuple[str, ...]) -> bool:
     return any(word.startswith(options) for word in command)
-
-
-def require_loadable_files(files: Iterable[str], *, has_hook: bool) -> None:
-    """Raise `ChangeRefusedError` if direnv would block a rewritten file, and no hook follows."""
-    for file in files:
-        if PurePath(file).name == ".envrc" and not has_hook:
-            raise ChangeRefusedError(
-                f"direnv would block {file} after each rotation: move the key to .env, load that "
-                "with `dotenv` in .envrc, and add .env instead. Or use --restart 'direnv allow', "
-                "which also approves any other change to the file"
-            )

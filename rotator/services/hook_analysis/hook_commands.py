@@ -1,6 +1,6 @@
 """Reads a hook's command without running it, to find the programs and the files that it needs.
 
-Only the shell knows what a script really does, so the results are suitable only for warnings.
+Only the shell knows what a script really does, so a refusal must name a way past a wrong guess.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from itertools import dropwhile, pairwise
 from pathlib import Path
 from shutil import which
 
-from rotator.adapters.hooks.command import describe_missing_program
+from rotator.adapters.hooks.command import INHERITED_ENV_VARS, describe_missing_program
 from rotator.services.common.root_files import find_modifiable_part
 
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh"})
@@ -33,6 +33,8 @@ _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=")
 _SEPARATOR = re.compile(r"[;&|()\n]+")
 _BACKGROUND = re.compile(r"(?<!&)&(?!&)")
 _INTERPRETER = re.compile(r"\.|source|(ba|da|z)?sh|python[\d.]*|node|bun|deno|perl|php|ruby|pm2")
+_SET_BY_SHELL = ("PWD", "OLDPWD", "IFS", "PPID")
+_VARIABLE_ASSIGNMENT = re.compile(r"(?<![\w$-])([A-Za-z_][A-Za-z0-9_]*)=(?![\"']?\$\{?\1\b)")
 
 _COMPOSE_STEMS = ("compose", "docker-compose")
 _PROJECT_FILES = {
@@ -50,11 +52,13 @@ class SimpleCommand:
     Attributes:
         directory: the working directory, after any earlier `cd`.
         may_be_in_background: whether an ``&`` follows, which may apply to a group of commands.
+        variables: those that it has, or None if an earlier command may set any, as ``. FILE`` does.
     """
 
     words: tuple[str, ...]
     directory: Path
     may_be_in_background: bool = False
+    variables: frozenset[str] | None = None
 
     @property
     def name(self) -> str:
@@ -92,13 +96,20 @@ def parse_script(script: str, directory: Path) -> list[SimpleCommand]:
         (index for index, token in separators.items() if _BACKGROUND.search(token)), default=-1
     )
     commands = []
+    variables: frozenset[str] | None = list_provided_variables(script)
     for previous, end in pairwise((-1, *separators)):
         if words := tuple(dropwhile(_precedes_program, tokens[previous + 1 : end])):
-            command = SimpleCommand(words, directory, end <= last_ampersand)
+            command = SimpleCommand(words, directory, end <= last_ampersand, variables)
             commands.append(command)
+            variables = None if words[0] in {".", "source", "eval"} else variables
             if words[0] == "cd":
                 directory = command.locate(words[-1] if words[1:] else "~")
     return commands
+
+
+def list_provided_variables(script: str) -> frozenset[str]:
+    """Return the variables that a hook inherits, or that its script sets."""
+    return frozenset((*INHERITED_ENV_VARS, *_SET_BY_SHELL, *_VARIABLE_ASSIGNMENT.findall(script)))
 
 
 def _precedes_program(word: str) -> bool:
@@ -139,6 +150,8 @@ def find_missing_program(
 
 def find_compose_files(command: SimpleCommand) -> list[Path]:
     """Return the files that a Compose command names, or else those that Compose would find."""
+    if not command.is_compose:
+        return []
     if named := command.list_option_paths("-f", "--file"):
         return named
     start = (*command.list_option_paths("--project-directory"), command.directory)[0]
@@ -184,5 +197,4 @@ def _list_code_paths(call: Sequence[str], directory: Path, path: str | None) -> 
         if _INTERPRETER.fullmatch(command.name):
             names = command.words[1:]
         yield from filter(os.path.isfile, map(command.locate, names))
-        if command.is_compose:
-            yield from find_compose_files(command)
+        yield from find_compose_files(command)

@@ -125,9 +125,9 @@ def test_with_vault_no_steps_are_shown_for_a_harmful_delivery(stand, monkeypatch
 
 def test_with_vault_the_steps_come_with_the_warnings_about_the_command(stand):
     stand.write()
-    result = stand.call("add", "--name", "ci", "--push", "kubectl apply -f -")
+    result = stand.call("add", "--name", "ci", "--push", "./missing")
     assert "[[hook]]" in result.output
-    assert "add --context" in " ".join(result.output.split())
+    assert "will fail" in " ".join(result.output.split())
 
 
 def test_a_failed_push_is_repeated_without_a_second_key(user):

@@ -6,12 +6,12 @@ import os
 
 import pytest
 
+from rotator.adapters.hooks.command import choose_hook_path
 from rotator.services.add.key_files import read_key_files
 from rotator.services.add.model import AddRequest
 from rotator.services.add.plan import suggest_name
 from rotator.services.common import root_files
 from rotator.services.hook_analysis.command_advice import (
-    choose_hook_path,
     list_command_warnings,
     list_missing_variables,
     list_restart_warnings,
@@ -170,25 +170,10 @@ def test_the_saved_path_has_no_link_that_a_reboot_deletes(tmp_path):
     assert choose_hook_path(environ) == f"{tmp_path}/node/bin:{tmp_path}/current/bin"
 
 
-def advise(file, command, **environ):
-    request = AddRequest(file.with_name("config.toml"), None, file.parent, (file,), (command,))
-    return "\n".join(list_command_warnings(request, environ))
-
-
-@pytest.mark.parametrize(
-    ("command", "is_warned"),
-    [
-        ("kubectl rollout restart deployment/shop", True),
-        ("kubectl --context a rollout restart deploy/a && kubectl rollout restart deploy/b", True),
-        (
-            "kubectl create secret generic a --dry-run=client | kubectl apply --context=a -f -",
-            False,
-        ),
-        ("echo kubectl", False),
-    ],
-)
-def test_kubectl_without_a_context_gets_a_warning(tmp_path, command, is_warned):
-    assert ("add --context" in advise(tmp_path / ".env", command)) is is_warned
+def advise(file, *commands, **environ):
+    request = AddRequest(file.with_name("config.toml"), None, file.parent, (file,), commands)
+    hooks = request.build_hooks("shop", choose_hook_path(environ))
+    return "\n".join(list_command_warnings(hooks, [str(file)], environ))
 
 
 @pytest.mark.parametrize(
@@ -202,19 +187,16 @@ def test_kubectl_without_a_context_gets_a_warning(tmp_path, command, is_warned):
 )
 def test_a_push_to_a_public_variable_gets_a_warning(tmp_path, command, is_warned):
     request = AddRequest(tmp_path / "config.toml", None, tmp_path, pushes=(command,))
-    assert ("is a public variable" in "".join(list_command_warnings(request, {}))) is is_warned
+    warnings = list_command_warnings(request.build_hooks("ci", os.defpath), [], {})
+    assert ("is a public variable" in "".join(warnings)) is is_warned
 
 
 def test_one_daemon_reload_serves_the_later_restart_commands(tmp_path):
     unit = tmp_path / "shop.service"
     unit.write_text("[Service]\n")
 
-    def is_warned(*commands):
-        request = AddRequest(tmp_path / "config.toml", None, tmp_path, (unit,), commands)
-        return "systemd caches" in "".join(list_command_warnings(request, {}))
-
-    assert not is_warned("systemctl daemon-reload", "systemctl restart shop")
-    assert is_warned("systemctl restart shop", "systemctl daemon-reload")
+    assert "caches" not in advise(unit, "systemctl daemon-reload", "systemctl restart shop")
+    assert "systemd caches" in advise(unit, "systemctl restart shop", "systemctl daemon-reload")
 
 
 @pytest.mark.parametrize(
@@ -232,70 +214,10 @@ def test_pm2_must_be_given_the_ecosystem_file_that_has_the_key(tmp_path, name, c
     assert (f"`pm2 restart {name} --update-env`" in advise(tmp_path / name, command)) is is_stale
 
 
-@pytest.mark.parametrize(
-    ("command", "stays"),
-    [
-        ("docker compose up --force-recreate", True),
-        ("cd app && sudo docker-compose -f a.yml up >log 2>&1", True),
-        ("docker compose up -d; docker compose logs -f", True),
-        ("docker run --env-file .env app", True),
-        ("pkill app\nnohup .venv/bin/python3 bot.py", True),
-        ("A=1 npm run start", True),
-        ("docker compose up -Vd", False),
-        ("docker compose up --wait && docker compose -f a.yml logs", False),
-        ("docker run -itd app", False),
-        ("(npm start; echo ended) >log 2>&1 &", False),
-        ("npm run start:background", False),
-        ("pm2 start 'npm start'", False),
-        ("gunicorn --daemon app:app", False),
-        ("python3 restart.py", False),
-        ("echo 'unbalanced", False),
-    ],
-)
-def test_a_foreground_command_gets_a_warning(tmp_path, command, stays):
-    assert ("foreground" in advise(tmp_path / ".env", command)) is stays
-
-
-COMPOSE = """services:
-  app:  # ${IN_COMMENT}
-    image: app:${TAG:-latest}${SUFFIX:-}
-    command: echo $$ESCAPED $HOME
-    environment:
-      - PASSED
-      - A=${PASSWORD} $UNSET ${SAME} ${OVERRIDDEN} ${API_KEY}
-"""
-
-
-@pytest.mark.parametrize(
-    ("command", "names"),
-    [
-        ("docker compose up -d", ["OVERRIDDEN", "PASSED", "PASSWORD", "TAG", "UNSET"]),
-        ("UNSET=1 TAG=2 docker-compose up -d", ["OVERRIDDEN", "PASSED", "PASSWORD"]),
-        ("cd other && docker compose --file=stack.yml up -d", ["OTHER"]),
-        ("set -a; . ~/deploy.env; docker compose up -d", []),
-        ("ssh host docker compose up -d", []),
-        ("docker compose kill -s HUP", []),
-    ],
-)
-def test_the_shell_variables_of_a_compose_file_are_named(tmp_path, command, names):
-    (tmp_path / "compose.yaml").write_text(COMPOSE)
-    (tmp_path / ".env").write_text(f"SAME=hunter2\nOVERRIDDEN=1\nAPI_KEY={KEY}\n")
-    (tmp_path / "other").mkdir()
-    (tmp_path / "other/stack.yml").write_text("name: $OTHER")
-    exported = [
-        "IN_COMMENT",
-        "ESCAPED",
-        "TAG",
-        "PASSED",
-        "PASSWORD",
-        "SAME",
-        "OVERRIDDEN",
-        "API_KEY",
-    ]
-    advice = advise(tmp_path / ".env", command, **dict.fromkeys(exported, "hunter2"))
-    listed = advice.partition(" takes ")[2].partition(" from the shell")[0]
-    assert listed.replace(" and ", " ").replace(",", "").split() == names
-    assert "hunter2" not in advice
+def test_a_compose_variable_that_the_shell_lacks_too_gets_a_warning(tmp_path):
+    (tmp_path / "compose.yaml").write_text("name: $UNSET ${OPTIONAL:-}")
+    assert " takes UNSET from the shell" in advise(tmp_path / ".env", "docker compose up -d")
+    assert " takes " not in advise(tmp_path / ".env", "UNSET=1 docker compose up -d")
 
 
 @pytest.mark.parametrize(

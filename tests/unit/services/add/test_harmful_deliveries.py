@@ -1,8 +1,9 @@
-"""Which push commands `add` refuses, and that it accepts those which work."""
+"""Which pushes and restarts `add` refuses, and that it accepts those which work."""
 
 from __future__ import annotations
 
 import inspect
+import os
 import re
 import shlex
 
@@ -10,9 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rotator.config.editor import ShellHook
 from rotator.engine.actions.hooks import run_hook
 from rotator.services.common.errors import ChangeRefusedError
-from rotator.services.hook_analysis.harmful_deliveries import require_safe_pushes
+from rotator.services.hook_analysis.harmful_deliveries import require_safe_commands
 from rotator.services.hook_analysis.shell_analysis import analyze_shell_command
 
 SET = "gh secret set KEY"
@@ -22,9 +24,14 @@ APPLY = (
 )
 
 
-def refusal(command, **environ):
+def refusal(command, *, file=None, **environ):
+    """Return the first refusal of a push, or with `file` of a restart."""
+    directory = str(file.parent if file else "/")
+    path = environ.get("PATH", os.defpath)
+    hooks = [ShellHook("ci", "cat > a", "/", path)]
+    hooks.append(ShellHook("ci", command, directory, path, file and str(file)))
     try:
-        require_safe_pushes(["cat > a", command], environ, has_store_file=True)
+        require_safe_commands(hooks, environ, has_store_file=True)
     except ChangeRefusedError as error:
         return error.problems[0]
     return ""
@@ -88,7 +95,7 @@ def test_a_push_that_reads_the_key_twice_is_refused(command):
         ("./first && ./second", 0),
         (f"case $HOME in /*) {SET};; *) {SET};; esac", 0),
         (f'put() {{ {SET}; }}; k=$(cat); echo "$k" | put', 0),
-        ("k=$(cat); curl -d @- example.org <<END\n$k\nEND", 0),
+        ("k=$(cat); curl -f -d @- example.org <<END\n$k\nEND", 0),
         ("cat; cat 'unbalanced", 0),
     ],
 )
@@ -295,6 +302,138 @@ def test_a_credential_that_chooses_the_account_is_not_shown():
 def test_a_push_that_does_not_depend_on_the_shell_is_accepted(command):
     names = ("AWS_PROFILE", "KUBECONFIG", "AWS_PAGER", "GITHUB_TOKEN", "HTTPS_PROXY")
     assert not refusal(command, **dict.fromkeys(names, "set"), AWS_REGION="")
+
+
+@pytest.mark.parametrize(
+    ("command", "is_refused"),
+    [
+        ("curl -sS -X PUT -d @- example.org", True),
+        ('reply="$(/usr/bin/curl --fail-early -d @- example.org)"', True),
+        ("k=$(cat); curl -d @- example.org <<END\n$k\nEND", True),
+        ("curl -w '%{http_code}' -d @- example.org", True),
+        ("curl -f example.org/login && curl -d @- example.org", True),
+        ("curl -sSfL -d @- example.org", False),
+        ("curl --fail-with-body -d @- example.org", False),
+        ("curl -w '%{http_code}' -d @- example.org | grep -q 200", False),
+        (f"{SET} && echo curl", False),
+    ],
+)
+def test_curl_must_report_a_rejection_in_a_push_but_not_in_a_restart(tmp_path, command, is_refused):
+    assert ("`curl --fail`" in refusal(command)) is is_refused
+    assert not refusal(command, file=tmp_path / ".env")
+
+
+@pytest.mark.parametrize(
+    ("command", "is_refused"),
+    [
+        (APPLY, True),
+        ("kubectl --context a rollout restart deploy/a && kubectl rollout restart deploy/b", True),
+        (f"{APPLY} --kubeconfig ~/.kube/config", True),
+        (f"{APPLY} --kubeconfig=~/several", True),
+        (f'export KUBECONFIG="$HOME/several"; {APPLY}', True),
+        (f". ~/other.env; {APPLY}", True),
+        (f"{APPLY} --context=prod", False),
+        (f"{APPLY} --kubeconfig ~/single", False),
+        (f"export KUBECONFIG=~/single; {APPLY}", False),
+        (f". ~/cluster.env; {APPLY}", False),
+        (f"kubectl config use-context prod && {APPLY}", False),
+        ("kubectl kustomize . | kubectl --context prod apply -f -", False),
+        ("ssh web1 sh <<END\nkubectl rollout restart deploy/a\nEND", False),
+    ],
+)
+def test_kubectl_may_not_rely_on_a_context_that_can_be_switched(
+    tmp_path, monkeypatch, command, is_refused
+):
+    monkeypatch.setenv("HOME", home := str(tmp_path))
+    assert not refusal(command, HOME=home)  # as in a pod
+    (tmp_path / ".kube").mkdir()
+    for name, count in {".kube/config": 1, "single": 1, "several": 2}.items():
+        contexts = "- context: {}\n" * count
+        (tmp_path / name).write_text(f'contexts:\n{contexts}current-context: "prod"\n')
+    (tmp_path / "cluster.env").write_text("export KUBECONFIG=~/single\n")
+    for file in (None, tmp_path / ".env"):
+        assert ("`--context prod`" in refusal(command, file=file, HOME=home)) is is_refused
+
+
+def test_the_named_context_is_that_of_the_shells_kubeconfig(tmp_path):
+    (tmp_path / "own").write_text("- context:\n- context:\ncurrent-context: own\n")
+    hook = ShellHook("ci", APPLY, "/", os.defpath)
+    with pytest.raises(ChangeRefusedError, match=r"(?s)export KUBECONFIG=.*`--context own`"):
+        require_safe_commands([hook], {"KUBECONFIG": f"{tmp_path}/own"}, has_store_file=True)
+
+
+@pytest.mark.parametrize(
+    ("command", "stays"),
+    [
+        ("docker compose up --force-recreate", True),
+        ("cd app && sudo docker-compose -f a.yml up >log 2>&1", True),
+        ("docker compose up -d; docker compose logs -f", True),
+        ("docker run --restart always --env-file .env app", True),
+        ("pkill app\nnohup .venv/bin/python3 bot.py", True),
+        ("A=1 npm run start", True),
+        ("uvicorn app:app --reload", True),
+        ("docker compose up -Vd", False),
+        ("docker compose up --wait && docker compose -f a.yml logs", False),
+        ("docker compose up migrate && docker compose up -d", False),
+        ("docker run -itd app", False),
+        ("(npm start; echo ended) >log 2>&1 &", False),
+        ("npm run start:background", False),
+        ("sh -c 'npm start'", False),
+        ("pm2 start 'npm start'", False),
+        ("gunicorn --daemon app:app", False),
+        ("python3 restart.py", False),
+        ("python3 main.py restart", False),
+        ("echo 'unbalanced", False),
+    ],
+)
+def test_a_restart_that_stays_in_the_foreground_is_refused(tmp_path, command, stays):
+    assert ("foreground" in refusal(command, file=tmp_path / ".env")) is stays
+
+
+def test_a_push_may_run_a_script_with_a_servers_name_but_not_an_attached_stack():
+    assert not refusal("python3 main.py")
+    assert "add -d" in refusal("cat > key && docker compose up")
+
+
+COMPOSE = """services:
+  app:  # ${IN_COMMENT}
+    image: app:${TAG:-latest}${SUFFIX:-}
+    command: echo $$ESCAPED $HOME
+    environment:
+      - PASSED
+      - A=${PASSWORD} $UNSET ${SAME} ${EXPANDED} ${OVERRIDDEN} ${API_KEY}
+"""
+
+
+@pytest.mark.parametrize(
+    ("command", "names"),
+    [
+        ("docker compose up -d", ["OVERRIDDEN", "PASSED", "PASSWORD", "TAG"]),
+        ("TAG=2 docker-compose up -d; . ./later", ["OVERRIDDEN", "PASSED", "PASSWORD"]),
+        ("cd other && docker compose --file=stack.yml up -d", ["TAG"]),
+        ("set -a; . ~/deploy.env; docker compose up -d", []),
+        ("ssh host docker compose up -d", []),
+        ("docker compose kill -s HUP", []),
+    ],
+)
+def test_a_restart_in_which_compose_would_lose_variables_is_refused(tmp_path, command, names):
+    (tmp_path / "compose.yaml").write_text(COMPOSE)
+    (tmp_path / ".env").write_text(
+        "SAME=hunter2\nEXPANDED=${SAME}\nOVERRIDDEN=1\nAPI_KEY=sk-or-1\n"
+    )
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other/stack.yml").write_text("name: $TAG")
+    exported = {*re.findall("[A-Z_]{3,}", COMPOSE)} - {"UNSET", "SUFFIX", "HOME"}
+    message = refusal(command, file=tmp_path / ".env", **dict.fromkeys(exported, "hunter2"))
+    listed = message.partition(" takes ")[2].partition(" from the shell")[0]
+    assert listed.replace(" and ", " ").replace(",", "").split() == names
+    assert "hunter2" not in message
+
+
+def test_the_rules_about_standard_input_do_not_apply_to_a_restart(tmp_path):
+    file = tmp_path / ".env"
+    assert not refusal(f'ssh a true; {SET} -f .env; cat; cat; echo "$ROTATOR_KEY"', file=file)
+    assert "$(cat)" not in refusal("docker run -d -e KEY=$KEY app", file=file) != ""
 
 
 PARTS = [
