@@ -89,6 +89,8 @@ NOTICES = {
     "ended": "Your account is closed. To return, sign up again.",
     "limit_spent": "Your plan is used up.",
     "over_limit": "Your plan is used up.",
+    "budget_spent": "Our service is paused. Please try again later.",
+    "credits_exhausted": "Our service is paused. Please try again later.",
 }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from html.parser import HTMLParser
 
@@ -77,3 +78,9 @@ class Page(HTMLParser):
         """Return the only element that `all` finds."""
         (element,) = self.all(tag, name)
         return element
+
+
+def parse_spenders(source: str) -> dict[str, Page]:
+    """Return the targets' rows of the status page's spending panel, by name."""
+    rows = map(Page, re.findall(r'<li class="spender">.*?</li>', source, re.DOTALL))
+    return {link.text: row for row in rows for link in row.all("a", "name")}

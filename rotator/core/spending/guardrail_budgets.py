@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
-from rotator.core.formatting import format_limit, format_until_reset
+from rotator.core.formatting import format_limit
 from rotator.core.keys.attachments import AttachmentKind
 from rotator.core.keys.guardrail_policies import (
     PolicyAssignment,
@@ -30,6 +30,7 @@ from rotator.core.ledger.console_limits import (
     with_whole_amount,
 )
 from rotator.core.ledger.model import Ledger
+from rotator.core.model.stops import Stop
 from rotator.core.monitoring.account_problems import (
     AccountProblem,
     AccountReport,
@@ -37,6 +38,7 @@ from rotator.core.monitoring.account_problems import (
     ProblemKind,
 )
 from rotator.core.monitoring.alerts import AlertSet
+from rotator.core.reasons import Reason
 from rotator.core.spending.workspace_budgets import WorkspaceBudget, WorkspaceSpending
 from rotator.core.target import Target
 
@@ -146,13 +148,16 @@ def report_guardrail_budget(
         advice = "raise that policy's budget at OpenRouter, under Account > Guardrails"
     assert budget is not None and budget.amount is not None  # noqa: PT018
     is_outage = target.key.is_spent_limit_outage
+    ends_at = get_limit_period_end(budget.reset, now)
+    stop = Stop(Reason.BUDGET_SPENT, budget.amount, budget.reset, ends_at, name)
     problem = AccountProblem(
         ProblemKind.BUDGET_SPENT if is_outage else ProblemKind.EXEMPT_BUDGET_SPENT,
         f"has spent its {name} of {format_limit(budget.amount, budget.reset)}, so "
-        f"OpenRouter rejects its requests {format_until_reset(get_limit_period_end(budget.reset, now))}",
+        f"OpenRouter rejects its requests {stop.until}",
         advice,
         AlertId(subject, _name_alert(budget, now), now) if is_outage else None,
         target=target.name,
+        stop=stop,
         stopped_targets=frozenset({target.name}),
     )
     return AccountReport((problem,), checked)

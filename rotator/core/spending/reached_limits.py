@@ -17,6 +17,7 @@ from rotator.core.ledger.console_limits import (
 from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.model.stops import Stop
 from rotator.core.reasons import Reason
 from rotator.core.spending.budget import Budget, resolve_limit
 from rotator.core.spending.budget_usage import counts_all_keys
@@ -101,13 +102,24 @@ def describe_warning(snapshot: Snapshot, warning: LimitWarning, share: int) -> s
 
 def format_stop_end(snapshot: Snapshot) -> str:
     """Return how long a reached limit stops the served key, such as ``until 1 January``."""
-    return _format_until(snapshot, *_get_reached_limit(snapshot))
+    return _format_until(snapshot, build_limit_stop(snapshot, Reason.LIMIT_SPENT))
 
 
-def _format_until(snapshot: Snapshot, amount: float | None, reset: LimitReset | None) -> str:
-    resets_at = get_limit_period_end(reset, snapshot.earliest_now) if amount != 0 else None
-    until = format_until_reset(resets_at)
-    if resets_at is None or has_configured_limit(snapshot):
+def build_limit_stop(snapshot: Snapshot, reason: Reason) -> Stop:
+    """Return the stop of a target that is known to have reached its limit."""
+    return _build_stop(snapshot, reason, *_get_reached_limit(snapshot))
+
+
+def _build_stop(
+    snapshot: Snapshot, reason: Reason, amount: float | None, reset: LimitReset | None
+) -> Stop:
+    ends_at = get_limit_period_end(reset, snapshot.earliest_now) if amount != 0 else None
+    return Stop(reason, amount, reset, ends_at)
+
+
+def _format_until(snapshot: Snapshot, stop: Stop) -> str:
+    until = stop.until
+    if stop.ends_at is None or has_configured_limit(snapshot):
         return until
     # An exempt key's successor starts from zero, unless the configured limit is spent too.
     key = snapshot.find_served_key()
@@ -218,11 +230,12 @@ def _build_limit_reached_finding(
     `source` is text that is appended to the message verbatim. For a lifetime limit or a limit of 0,
     the finding says that the limit must be raised.
     """
+    stop = _build_stop(snapshot, Reason.LIMIT_SPENT, limit, reset)
     requests = "Requests" if limit else "Paid requests"  # a limit of 0 still allows free models
-    detail = f"{format_exact_money(limit)} limit reached. {requests} are rejected {_format_until(snapshot, limit, reset)}.{source}"
+    detail = f"{format_exact_money(limit)} limit reached. {requests} are rejected {_format_until(snapshot, stop)}.{source}"
     # A customer's spent limit is routine, and a configured limit of 0 is deliberate. A lower limit
     # in force has its own finding, with other advice.
     is_intended = snapshot.target.is_customer or snapshot.target.key.limit == 0
     if not is_intended and check_lower_limit(snapshot) is None:
         detail += f" {advise_higher_limit(snapshot)}"
-    return Finding(Reason.LIMIT_SPENT, detail)
+    return Finding(Reason.LIMIT_SPENT, detail, stop=stop)

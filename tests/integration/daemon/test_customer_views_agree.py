@@ -16,12 +16,15 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter import Budget
 from tests.support.daemon.harness import (
+    list_keys_now,
     running,
     wait_until_idle,
     wait_until_resynced,
     web_views,
 )
+from tests.support.html_page import parse_spenders
 from tests.support.scenarios.customers import GROUP, SIBLING_GROUP, key_of, patch
 from tests.support.stand import FIELD
 from tests.support.tiers import FULL
@@ -107,7 +110,9 @@ def words(result):
 
 def compare_commands(stand, expected, at_limit):
     counts = Counter(expected.values())
-    assert listed_access(stand) == expected
+    members = stand.document("customer", "list")["members"]
+    assert {member["name"]: member["state"] for member in members} == expected
+    assert all(member["can_spend"] == 0 for member in members if member["state"] != "active")
 
     (group,) = stand.document("status")["groups"]
     assert Counter({access: group[access] for access in ACCESS}) == counts
@@ -139,6 +144,11 @@ def compare_states(stand, daemon, expected):
     assert f"customers: {summary}" in page.render({}).decode()
     for name, state in states.items():
         assert f">customers/{name}<" in page.render({"q": name, "state": state}).decode()
+
+    for name, access in expected.items():
+        rows = parse_spenders(page.render({"spend": "all", "q": name}).decode())
+        badges = {badge.text for badge in rows[f"customers/{name}"].all("span", "badge")}
+        assert badges & set(ACCESS) == {access} - {"active"}
 
     families = {
         family.name: family.samples
@@ -173,10 +183,25 @@ def test_all_views_agree_on_each_customers_access(stand, seed):
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         wait_until_idle(daemon, started)
+        list_keys_now(daemon)
         for size in sizes if FULL else sizes[1:2]:
             with thresholds_at(size):
                 compare_commands(stand, after, chosen.count("spent"))
                 compare_states(stand, daemon, after)
+
+
+def test_the_list_shows_a_spent_budget_at_every_size(stand):
+    stand.write([], more=GROUP)
+    live(stand, {"acme": "plain", "beta": "plain", "gone": "ended"})
+    account = stand.sandbox.account
+    account.budgets.append(Budget("workspace", account.default_workspace, 5.0, "monthly"))
+    sentence = "acme, beta: The workspace's budget of $5/month is spent, so paid requests"
+    for is_spent in False, True:
+        account.spend(key_of(stand, "acme")["hash"], 3.0)
+        for size in 3, 1:
+            with thresholds_at(size):
+                output = words(stand.call("customer", "list"))
+            assert (sentence in output, output.count("nothing until")) == (is_spent, 2 * is_spent)
 
 
 def test_a_lock_is_shown_without_openrouter_and_an_unread_ledger_is_a_warning(stand):

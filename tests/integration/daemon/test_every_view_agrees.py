@@ -20,13 +20,17 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.core.reasons import Reason
 from rotator.sandbox.openrouter import ApiError, Budget
+from rotator.web.customer_status import get_customer_status
 from tests.support.daemon.harness import (
+    list_keys_now,
     running,
     wait_until_idle,
     wait_until_resynced,
     web_views,
 )
+from tests.support.html_page import Page, parse_spenders
 from tests.support.scenarios.customers import GROUP, patch
+from tests.support.scenarios.unmanaged import make_key
 from tests.support.stand import FIELD, eventually
 from tests.support.tiers import FULL
 
@@ -50,6 +54,24 @@ DECLARED = {
     "budget_spent": "at their spending limit",
 }
 """Reasons that do not fail a command, and the phrases with which `check` counts them."""
+
+BADGES = {
+    "limit": {"limit reached", "disabled"},
+    "budget": {"budget spent"},
+    "disabled": {"disabled", "suspended", "ended"},
+    "deleted": {"no usable key", "suspended", "ended"},
+    "expired": {"no usable key", "suspended", "ended"},
+    "no key": {"no usable key", "disabled", "suspended", "ended"},
+    "workspace": {"budget spent"},
+    "credits": {"no credits"},
+}
+"""For each cause, the badges that a spending row may have."""
+
+ACCOUNT_STOPS = {
+    "workspace": ("budget_spent", "$777/month"),
+    "credits": ("credits_exhausted", "credits are exhausted"),
+}
+"""The causes that stop every target, with their reason and the words that operators read."""
 
 CONFIGURED_LIMITS = (
     "",
@@ -148,6 +170,8 @@ class Fleet:
         try:
             self.account.complete(f"Bearer {self.value(name)}", {})
         except ApiError as error:
+            if error.status == 402:
+                return {"credits"}
             if error.status == 403:
                 # An unlimited key's limit is rotator's way to enforce a guardrail's budget.
                 is_guarded = "budget" in str(error) or self.is_lowered_for_budget(name)
@@ -155,6 +179,30 @@ class Fleet:
             flags = {cause for cause in ("disabled", "deleted") if key[cause]}
             return flags | ({"expired"} if key["expires_at"] else set())
         return set()
+
+    def stop_account(self, cause):
+        self.account.total_credits = 500.0 if cause == "credits" else 10_000.0
+        if cause == "workspace":
+            workspace = self.account.default_workspace
+            self.account.budgets.append(Budget("workspace", workspace, 777.0, "monthly"))
+        self.account.spend(make_key(self.stand, "notebook"), 777.0)
+
+    def list_all_causes(self, account_cause):
+        """Return each target's causes. This ends the account's stop, which would hide the others."""
+        assert not account_cause or all(map(self.causes, self.paths))
+        self.account.total_credits = 10_000.0
+        self.account.budgets[:] = [row for row in self.account.budgets if row.scope != "workspace"]
+        causes = {name: self.causes(name) for name in self.paths}
+        for name in (name for name, own in causes.items() if own & {"limit", "budget"}):
+            # An error names only one of several spent budgets.
+            budgets = self.account._budgets(self.account._key(self.key(name)["hash"]))
+            if len([row for row in budgets if row["remaining_usd"] <= 0]) > 1:
+                causes[name] = {"limit", "budget"}
+        for name in (name for name, own in causes.items() if own & {"expired", "deleted"}):
+            # rotator need not disable such a key to stop the target at its limit.
+            if self.vault.read(f"rotator/targets/{name}")["data"].get("paused"):
+                causes[name].add("disabled")
+        return {name: own | {account_cause} - {None} for name, own in causes.items()}
 
     def is_lowered_for_budget(self, name):
         extensions = self.vault.read(f"rotator/targets/{name}")["data"].get("extensions", {})
@@ -208,7 +256,8 @@ def check_web(fleet, daemon):
     for name, reasons in expected.items():
         shown = html.unescape(page.render({"q": name}).decode())
         phrases = (
-            "limit reached" if reason == "limit_spent" else Reason(reason).meaning
+            {"limit_spent": "limit reached", "budget_spent": "is spent, so paid"}.get(reason)
+            or Reason(reason).meaning
             for reason in reasons
         )
         assert any(phrase in shown for phrase in phrases), describe(fleet, daemon, name)
@@ -239,6 +288,70 @@ def test_every_view_names_the_reason_for_a_rejected_request(stand, seed):
         daemon._reconciler.enqueue_due(all_targets=True)
         wait_until_idle(daemon, started)
         check_web(fleet, daemon)
+
+
+def check_spending_row(row, causes):
+    badges = {badge.text for badge in row.all("span", "badge")} - {"far above its average"}
+    assert bool(badges) == bool(causes), (row.source, causes)
+    assert badges <= {badge for cause in causes for badge in BADGES[cause]}, (row.source, causes)
+    assert not (causes and row.all("span", "fine")), row.source
+    if badges == {"budget spent"}:
+        assert re.search(r"budget of (\$777/month|\$7/week) is spent, .* until \d", row.source)
+
+
+def check_customer_row(line, member, causes):
+    assert ("nothing" in line) == (member["can_spend"] == 0) == bool(causes), (line, causes)
+    if causes == {"workspace"}:
+        assert re.search(r"nothing until 1 [A-Z]", line)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(30 if FULL else 3))
+def test_each_row_shows_a_stop_exactly_if_requests_are_rejected(stand, seed):
+    fleet = Fleet(stand, seed)
+    fleet.account.spend(fleet.key("app-00")["hash"], 0.01)  # Otherwise the page may have no panel.
+    fleet.disturb(14)
+    account_cause = (None, *ACCOUNT_STOPS)[seed % 3]
+    fleet.stop_account(account_cause)
+    stand.call("run", "--once")
+    started = stand.times()
+    with running(stand) as daemon:
+        state = daemon.state
+        wait_until_resynced(daemon)
+        wait_until_idle(daemon, started)
+        list_keys_now(daemon)
+        eventually(
+            lambda: "budgets" in state.monitor_reports and state.credit, "the account is read"
+        )
+        page, _ = web_views(daemon)
+        rows, near = (
+            parse_spenders(page.render({"spend": kind}).decode()) for kind in ("all", "near_limit")
+        )
+        cards = Page(page.render({}).decode())
+        allowances = {name: get_customer_status(state, name).to_json() for name in fleet.paths}
+    table = stand.call("customer", "list").stdout
+    members = {row["name"]: row for row in stand.document("customer", "list")["members"]}
+    over = stand.call("spend", "--over", "90").output
+    causes = fleet.list_all_causes(account_cause)
+
+    reason, words = ACCOUNT_STOPS.get(account_cause, (None, None))
+    for name, own in causes.items():
+        check_spending_row(rows[name], own)
+        assert name in near or "budget spent" not in rows[name].source
+        problem = allowances[name]["problem"]
+        assert bool(problem) == bool(own), (name, own, problem)
+        assert "$" not in json.dumps(problem)
+        if own == {account_cause}:
+            assert problem["reason"] == reason
+        if own == {"workspace"} and "/" not in name:
+            assert any(name in card.text and words in card.text for card in cards.all("article"))
+        if customer := name.partition("/")[2]:
+            line = re.search(rf"^{customer} .*", table, re.MULTILINE)[0]
+            check_customer_row(line, members[customer], own)
+            assert own != {account_cause} or words in table
+    assert not account_cause or words in over
+    for name in (name for name, own in causes.items() if "budget" in own):
+        assert f"{name} has spent its guardrail's budget of $7/week" in over
 
 
 @pytest.mark.parametrize("owner", ["workspace", "guardrail", "guardrail of two keys"])

@@ -44,7 +44,7 @@ def report_spending(harness):
     context = harness.start_process().context
     now = harness.clock.now()
     keys = list_account_keys(context, frozenset()).keys
-    usage, _ = collect_current_usage(context, harness.targets, keys, now, threads=1)
+    usage, *_ = collect_current_usage(context, harness.targets, keys, now, threads=1)
     undercounted = usage.find_undercounted_targets(now - timedelta(days=1))
     return usage.get_target_spending("app").credits.monthly, "app" in undercounted
 
