@@ -112,7 +112,7 @@ def _describe_foreground_command(command: SimpleCommand) -> str:
     if command.may_be_in_background or any(map(_RETURNING_ARGUMENT.fullmatch, words)):
         return ""
     is_run = command.name in {"docker", "podman"} and words[1:2] == ("run",) and "--rm" not in words
-    if is_run or (command.is_compose and "up" in words):
+    if is_run or (command.is_compose and {"up", "run", "exec"} & {*words} == {"up"}):
         advice = f"add -d after `{'run' if is_run else 'up'}`"
     elif _FOREGROUND_COMMAND.match(" ".join((command.name, *words[1:], ""))):
         advice = "use a service manager, or end the command with `> app.log 2>&1 &`"
@@ -150,7 +150,7 @@ def _describe_shell_dependence(
     shell = Path(which("sh", path=hook.path) or "sh").resolve().name
     if "source" in programs and shell == "dash":
         return f"`{script}` runs in `sh`, which has no `source` here: write `. ./FILE` instead"
-    if programs & {".", "source", "eval"}:
+    if programs & {".", "source", "eval"} or ("export", "$()") in analysis.commands:
         return ""  # it may set any variable
     unset = analysis.expanded - analysis.assigned - available
     if name := min(unset & analysis.passed, default=""):

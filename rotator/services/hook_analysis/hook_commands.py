@@ -101,7 +101,9 @@ def parse_script(script: str, directory: Path) -> list[SimpleCommand]:
         if words := tuple(dropwhile(_precedes_program, tokens[previous + 1 : end])):
             command = SimpleCommand(words, directory, end <= last_ampersand, variables)
             commands.append(command)
-            variables = None if words[0] in {".", "source", "eval"} else variables
+            # `export $(cat FILE)` and `env $(cat FILE)` are split at the parenthesis.
+            if words[0] in {".", "source", "eval"} or words in {("export", "$"), ("$",)}:
+                variables = None
             if words[0] == "cd":
                 directory = command.locate(words[-1] if words[1:] else "~")
     return commands

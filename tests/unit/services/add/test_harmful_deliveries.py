@@ -375,6 +375,8 @@ def test_the_named_context_is_that_of_the_shells_kubeconfig(tmp_path):
         ("docker compose up -Vd", False),
         ("docker compose up --wait && docker compose -f a.yml logs", False),
         ("docker compose up migrate && docker compose up -d", False),
+        ("docker compose run --rm app dbmate up", False),
+        ("docker compose exec app goose up", False),
         ("docker run -itd app", False),
         ("(npm start; echo ended) >log 2>&1 &", False),
         ("npm run start:background", False),
@@ -412,6 +414,9 @@ COMPOSE = """services:
         ("TAG=2 docker-compose up -d; . ./later", ["OVERRIDDEN", "PASSED", "PASSWORD"]),
         ("cd other && docker compose --file=stack.yml up -d", ["TAG"]),
         ("set -a; . ~/deploy.env; docker compose up -d", []),
+        ("export $(xargs < prod.env) && docker compose up -d", []),
+        ("env $(cat prod.env) docker compose up -d", []),
+        ("export TAG=$(git describe); docker compose up -d", ["OVERRIDDEN", "PASSED", "PASSWORD"]),
         ("ssh host docker compose up -d", []),
         ("docker compose kill -s HUP", []),
     ],
@@ -428,6 +433,13 @@ def test_a_restart_in_which_compose_would_lose_variables_is_refused(tmp_path, co
     listed = message.partition(" takes ")[2].partition(" from the shell")[0]
     assert listed.replace(" and ", " ").replace(",", "").split() == names
     assert "hunter2" not in message
+
+
+def test_a_restart_may_export_the_variables_of_a_file(tmp_path):
+    file = tmp_path / ".env"
+    restart = "docker run -d -e KEY=$KEY app"
+    assert not refusal(f"export $(grep -v '^#' .env | xargs) && {restart}", file=file)
+    assert "do not get KEY" in refusal(f"env $(cat .env) {restart}", file=file)
 
 
 def test_the_rules_about_standard_input_do_not_apply_to_a_restart(tmp_path):
