@@ -83,6 +83,8 @@ class SimpleCommand:
 
 def parse_script(script: str, directory: Path) -> list[SimpleCommand]:
     """Return the commands of a shell script, or none if its quotes are unbalanced."""
+    # A substitution would end its command, and hide the later options of `docker run`.
+    script = re.sub(r"\$\((pwd|id -[ug])\)", ".", script)
     lexer = shlex.shlex(script.replace("\\\n", ""), posix=True, punctuation_chars="();<>|&\n")
     lexer.whitespace = " \t\r"
     lexer.whitespace_split = True
