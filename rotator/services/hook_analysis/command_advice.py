@@ -36,8 +36,7 @@ _VARIABLES_BY_PROGRAM: Mapping[str, tuple[str, ...]] = {
     "pm2": ("PM2_*",),
     "railway": ("RAILWAY_*", *_PROXY_VARIABLES),
     "ssh": ("SSH_AUTH_SOCK",),
-    "supervisorctl": (),
-    "systemctl": (),
+    **dict.fromkeys(("supervisorctl", "systemctl"), ()),
     "vercel": ("VERCEL_*", *_PROXY_VARIABLES),
     "wrangler": ("CLOUDFLARE_*", *_PROXY_VARIABLES),
 }
@@ -46,7 +45,6 @@ _VARIABLES_BY_PROGRAM: Mapping[str, tuple[str, ...]] = {
 _ECOSYSTEM_SUFFIXES = frozenset({".js", ".cjs", ".mjs", ".json", ".json5", ".yml", ".yaml"})
 _ECOSYSTEM_NAME = re.compile(r"ecosystem|pm2|^process\.")
 _ECOSYSTEM_CONTENT = re.compile(r"""\bapps["']?\s*:""")
-_SYSTEMD_SUFFIXES = frozenset({".service", ".conf", ".container"})
 _SYSTEMD_SECTION = re.compile(r"^\s*\[(Service|Container|Manager)\]", re.MULTILINE)
 _SYSTEMD_RELOAD = re.compile(r"daemon-re(load|exec)\b.*[;&\n]\s*\S")
 """A reload that another command follows. One after the restart would come too late."""
@@ -54,7 +52,6 @@ _SYSTEMD_RELOAD = re.compile(r"daemon-re(load|exec)\b.*[;&\n]\s*\S")
 PUBLIC_VARIABLE = re.compile(r"\b(VITE|GATSBY|(REACT|VUE)_APP|(NEXT_|NUXT_|EXPO_)?PUBLIC)_\w+")
 """A variable that a web framework's build publishes."""
 
-_COMMAND_SEPARATOR = re.compile(r"[;&|\n()]")
 _VARIABLE_REFERENCE = re.compile(r"(?<!\\)\$\{?([A-Za-z_][A-Za-z0-9_]*)")
 
 
@@ -132,7 +129,7 @@ def list_restart_warnings(command: str, key_files: Sequence[str] = ()) -> Iterat
 
 def _is_cached_by_systemd(file: Path) -> bool:
     """Return whether systemd reads a file only at a reload, unlike an ``EnvironmentFile``."""
-    return file.suffix in _SYSTEMD_SUFFIXES and bool(
+    return file.suffix in {".service", ".conf", ".container"} and bool(
         file.parent.name == "environment.d" or _SYSTEMD_SECTION.search(read_project_file(file))
     )
 
@@ -193,5 +190,5 @@ def _split_commands(command: str) -> list[set[str]]:
     """Return the words of each simple command, without quotes and without directories."""
     return [
         {word.strip("\"'").rpartition("/")[2] for word in part.split()}
-        for part in _COMMAND_SEPARATOR.split(command)
+        for part in re.split(r"[;&|\n()]", command)
     ]

@@ -36,12 +36,8 @@ def list_compose_warnings(
         name in text and "sk-or-" in value for name, value in defined.items()
     )
     is_named = has_interpolated_key or any(Path(file).name in text for file in key_files)
-    if (
-        key_files
-        and not is_named
-        and _has_setting(text, "build")
-        and "--build" not in command.words
-    ):
+    skips_build = _has_setting(text, "build") and "--build" not in command.words
+    if key_files and not is_named and skips_build:
         yield (
             f"{files[0]} builds an image, and does not name {Path(key_files[0]).name}. If that "
             "file is copied into the image, the container keeps the old key unless you add --build"

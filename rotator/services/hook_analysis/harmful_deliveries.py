@@ -52,10 +52,10 @@ _DESTINATION_SETTINGS = (
 """A program's names, variables that choose a part of its destination, and options that override them."""
 
 _FOREGROUND_COMMAND = re.compile(
-    r"""
+    r"""((uv|poetry|pipenv)\ run\ )?
     ( (npm|pnpm|yarn|bun)\ (run\ )?(start|dev|serve)
-    | (node|bun|python[\d.]*)\ (\S*/)?(app|bot|index|main|server)\.(py|[cm]?js|ts)
-    | (python[\d.]*\ -m\ )?(uvicorn|gunicorn|hypercorn|litellm|(flask|streamlit)\ run)
+    | ((node|bun|python[\d.]*)\ )?(\S*/)?(app|bot|index|main|server)\.(py|[cm]?js|ts)
+    | (python[\d.]*\ -m\ )?(bot|uvicorn|gunicorn|hypercorn|litellm|(flask|streamlit)\ run)
     | (\S+\ )?manage\.py\ runserver | next\ (start|dev) | pm2-runtime | pm2\ logs
     | pm2\ .*--no-daemon | (docker|podman)\ start\ (-a|--attach)
     | (tail|journalctl|(docker|podman)\S*\ (.*\ )?logs)\ (.*\ )?(-f|--follow) )\ """,
@@ -66,6 +66,9 @@ _RETURNING_ARGUMENT = re.compile(
     r"|--exit-code-from.*|migrate|reload|restart|stop"
 )
 _CURL_FAIL_OPTION = re.compile(r"--fail(-with-body)?|-[a-zA-Z]*f[a-zA-Z]*")
+_HIDDEN_CURL_STATUS = re.compile(  # The only curl is followed by a last command that succeeds.
+    r"(?s)(?!.*(set -\w*e|pipefail|curl.*curl)).*curl.*(\|\| *true|(\| *(jq(?! -e)|tee)|; *echo) [^|;&)]*)"
+)
 _CLUSTER_OPTIONS = ("--context", "--cluster=", "--server=", "--dry-run", "kustomize")
 _CONTEXT_SWITCH = re.compile(r"use-context|kubectx|update-kubeconfig|get-credentials")
 _KUBECONFIG = re.compile(r"""\bKUBECONFIG=["']?([^\s"';&:]+)""")
@@ -99,8 +102,8 @@ def _list_harms(
             yield _describe_current_context(command, "\n".join((script, *loaded)), environ)
     calls = analysis.commands or [(command.name, *command.words) for command in commands]
     tests_status = "_code}" in script and any(call[0] in {"grep", "test", "["} for call in calls)
-    for call in calls if hook.is_push and not tests_status else ():
-        if call[0] == "curl" and not any(map(_CURL_FAIL_OPTION.fullmatch, call)):
+    for call in (call for call in calls if call[0] == "curl" and hook.is_push and not tests_status):
+        if _HIDDEN_CURL_STATUS.fullmatch(script) or not any(map(_CURL_FAIL_OPTION.fullmatch, call)):
             yield (
                 "curl exits with 0 if the server rejects the key, which would count as a delivery: "
                 "write `curl --fail`, and do not hide its exit status with a later `|` or `;`"
@@ -116,6 +119,8 @@ def _describe_foreground_command(command: SimpleCommand) -> str:
         advice = f"add -d after `{'run' if is_run else 'up'}`"
     elif _FOREGROUND_COMMAND.match(" ".join((command.name, *words[1:], ""))):
         advice = "use a service manager, or end the command with `> app.log 2>&1 &`"
+        if {"logs", "tail", "journalctl"} & {*words}:  # `&` would hide the restart's own failure.
+            advice = "remove the command that follows the log"
     else:
         return ""
     return (

@@ -312,7 +312,16 @@ def test_a_push_that_does_not_depend_on_the_shell_is_accepted(command):
         ("k=$(cat); curl -d @- example.org <<END\n$k\nEND", True),
         ("curl -w '%{http_code}' -d @- example.org", True),
         ("curl -f example.org/login && curl -d @- example.org", True),
+        ("curl -f -d @- example.org | jq .", True),
+        ("curl -f -d @- example.org; echo done", True),
+        ("curl -f -d @- example.org || true", True),
         ("curl -sSfL -d @- example.org", False),
+        ("curl -f -d @- example.org | jq -e .ok", False),
+        ("curl -f -d @- example.org && echo done", False),
+        ("set -e; curl -f -d @- example.org; echo done", False),
+        ("jq -R '{key: .}' | curl -f -d @- example.org", False),
+        ('curl -f -d "$(cat | jq -R .)" example.org', False),
+        ("curl -f -d @- example.org || exit 1; curl -f example.org/notify || true", False),
         ("curl --fail-with-body -d @- example.org", False),
         ("curl -w '%{http_code}' -d @- example.org | grep -q 200", False),
         (f"{SET} && echo curl", False),
@@ -373,6 +382,11 @@ def test_the_named_context_is_that_of_the_shells_kubeconfig(tmp_path):
         ("docker run -v $(pwd):/app app", True),
         ("A=1 npm run start", True),
         ("uvicorn app:app --reload", True),
+        ("uv run bot.py", True),
+        ("poetry run uvicorn main:app", True),
+        ("python3 -m bot", True),
+        ("uv run restart.py", False),
+        ("uv run main.py restart", False),
         ("docker compose up -Vd", False),
         ("docker compose up --wait && docker compose -f a.yml logs", False),
         ("docker compose up migrate && docker compose up -d", False),
@@ -392,6 +406,11 @@ def test_the_named_context_is_that_of_the_shells_kubeconfig(tmp_path):
 )
 def test_a_restart_that_stays_in_the_foreground_is_refused(tmp_path, command, stays):
     assert ("foreground" in refusal(command, file=tmp_path / ".env")) is stays
+
+
+@pytest.mark.parametrize("logs", ["pm2 logs", "docker compose logs -f", "journalctl -f"])
+def test_following_a_log_is_not_sent_to_the_background_with_the_restart(tmp_path, logs):
+    assert "remove the command that" in refusal(f"./restart && {logs}", file=tmp_path / ".env")
 
 
 def test_a_push_may_run_a_script_with_a_servers_name_but_not_an_attached_stack():
