@@ -100,6 +100,14 @@ def test_a_hash_or_a_label_shows_that_a_key_exists_but_cannot_be_taken_over(stan
     assert "masked label" in preview(stand, text, "--key-column", "api_key", code=2)
 
 
+@pytest.mark.parametrize(
+    ("title", "digits", "code"), [("Key hash", 12, 2), ("order", 12, 0), ("email_sha256", 64, 0)]
+)
+def test_a_column_s_title_shows_whether_its_digits_are_a_key_s_hash(stand, title, digits, code):
+    output = preview(stand, f"member,{title}\nacme,{DIGITS[:digits]}", code=code)
+    assert ("needs the whole keys" in output) is bool(code)
+
+
 def test_keys_that_a_list_has_only_as_hashes_are_left_to_the_operator(stand):
     run(stand, "run", "--once")
     whole, hashed = make_key(stand), make_key(stand)
