@@ -360,6 +360,7 @@ def test_every_view_names_a_spent_budget(stand, owner):
     name = next(name for name in fleet.paths if fleet.key(name)["limit"] is None)
     first = fleet.key(name)["hash"]
     if owner == "workspace":
+        fleet.account._workspaces[fleet.account.default_workspace]["name"] = "<b>`rotator run`"
         fleet.account.budgets.append(Budget("workspace", fleet.account.default_workspace, 7.0))
     else:
         fleet.account.add_policy("budget", first, limit_usd=7.0)
@@ -376,6 +377,9 @@ def test_every_view_names_a_spent_budget(stand, owner):
         wait_until_idle(daemon, started)
         eventually(lambda: daemon.state.monitor_reports.get("budgets"), "the budgets are checked")
         check_web(fleet, daemon)
+        if owner == "workspace":
+            banner = "Workspace &lt;b&gt;&#39;rotator run&#39; has reached $7"
+            assert banner in web_views(daemon)[0].render({}).decode()
 
 
 def test_every_view_names_exhausted_credits(stand):
