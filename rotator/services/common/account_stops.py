@@ -45,7 +45,7 @@ def find_account_stops(
     """Return the spent budgets and exhausted credits. What cannot be read is left out."""
     problems = find_spent_budgets(context, seen, threads)
     with suppress(ServiceError):
-        if credit := read_credit(context.issuer, context.clock, None):
+        if credit := read_credit(context.issuer, context.clock, context):
             problems += (problem for problem in credit.report().problems if problem.stop)
     return problems
 

@@ -11,6 +11,7 @@ import random
 import re
 from collections import Counter
 from contextlib import contextmanager
+from datetime import timedelta
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -112,7 +113,9 @@ def compare_commands(stand, expected, at_limit):
     counts = Counter(expected.values())
     members = stand.document("customer", "list")["members"]
     assert {member["name"]: member["state"] for member in members} == expected
-    assert all(member["can_spend"] == 0 for member in members if member["state"] != "active")
+    for member in members:
+        if member["state"] != "active" and member["can_spend"] is not None:
+            assert (member["can_spend"] == 0) == key_of(stand, member["name"])["disabled"]
 
     (group,) = stand.document("status")["groups"]
     assert Counter({access: group[access] for access in ACCESS}) == counts
@@ -202,6 +205,29 @@ def test_the_list_shows_a_spent_budget_at_every_size(stand):
             with thresholds_at(size):
                 output = words(stand.call("customer", "list"))
             assert (sentence in output, output.count("nothing until")) == (is_spent, 2 * is_spent)
+
+
+def test_the_list_shows_no_stop_until_an_ended_customers_key_is_disabled(stand):
+    stand.write([], more=GROUP)
+    live(stand, {"acme": "plain", "late": "ending", "gone": "ended"})
+    assert [key_of(stand, name)["disabled"] for name in ("late", "gone")] == [False, True]
+    members = stand.document("customer", "list")["members"]
+    assert [member["name"] for member in members if member["can_spend"] == 0] == ["gone"]
+
+
+@pytest.mark.usefixtures("advance_clock")
+def test_the_list_agrees_with_status_after_the_only_grant_is_spent(stand):
+    account = stand.sandbox.account
+    account.total_credits = 0
+    account.grant_credits = 2
+    stand.write([], more=GROUP)
+    live(stand, {"acme": "plain"})
+    for _ in range(2):
+        stand.times.advance(timedelta(days=1))
+        account.spend(key_of(stand, "acme")["hash"], 1.0)
+        stand.call("run", "--once")
+    for command in ("status",), ("customer", "list"), ("spend", "--over", "90"):
+        assert "credits are exhausted" in stand.call(*command).output, command
 
 
 def test_a_lock_is_shown_without_openrouter_and_an_unread_ledger_is_a_warning(stand):
