@@ -309,7 +309,8 @@ def check_customer_row(line, member, causes):
 @pytest.mark.parametrize("seed", range(30 if FULL else 3))
 def test_each_row_shows_a_stop_exactly_if_requests_are_rejected(stand, seed):
     fleet = Fleet(stand, seed)
-    fleet.account.spend(fleet.key("app-00")["hash"], 0.01)  # Otherwise the page may have no panel.
+    for name in fleet.paths:  # The page has no panel if the only key that has spent is deleted.
+        fleet.account.spend(fleet.key(name)["hash"], 0.01)
     fleet.disturb(14)
     account_cause = (None, *ACCOUNT_STOPS)[seed % 3]
     fleet.stop_account(account_cause)
@@ -339,9 +340,11 @@ def test_each_row_shows_a_stop_exactly_if_requests_are_rejected(stand, seed):
         check_spending_row(rows[name], own)
         assert name in near or "budget spent" not in rows[name].source
         problem = allowances[name]["problem"]
-        assert bool(problem) == bool(own), (name, own, problem)
+        # A seed can stop enough customers to trip the safeguard, which precedes any other problem.
+        is_deferred = bool(problem) and problem["reason"] == "stop_deferred"
+        assert is_deferred or bool(problem) == bool(own), (name, own, problem)
         assert "$" not in json.dumps(problem)
-        if own == {account_cause}:
+        if own == {account_cause} and not is_deferred:
             assert problem["reason"] == reason
         if own == {"workspace"} and "/" not in name:
             assert any(name in card.text and words in card.text for card in cards.all("article"))
