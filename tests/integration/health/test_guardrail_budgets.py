@@ -132,7 +132,8 @@ def test_a_second_stop_at_the_same_budget_pages_again(stopped, stand, restart):
         bearer = f"Bearer {stand.sandbox.management_key}"
         stopped.account.update_key(bearer, stopped.served, {"limit": None})
     else:
-        run(stand, "add", "--name", "shop", "--limit", "200/month", "--yes")
+        limit = 'key = { limit = 200, limit_reset = "monthly" }'  # `add` would refuse it.
+        stand.path.write_text(f"{stand.path.read_text()}{limit}\n")
     assert (stopped.run(), stopped.run(), stopped.can_spend()) == (0, 0, True)
     stopped.account.spend(stopped.served, 45)
     assert (stopped.run(), stopped.run()) == (1, 0)
