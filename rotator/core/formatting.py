@@ -59,6 +59,11 @@ def format_age(seconds: float) -> str:
     return f"{max(0, seconds):.0f}s"
 
 
+def format_share(fraction: float) -> str:
+    """Format the spent share of a limit. Rounding never makes a limit look spent."""
+    return f"{fraction if fraction >= 1 else min(fraction, 0.99):.0%}"
+
+
 def format_money(amount: float | None) -> str:
     """Format US dollars rounded to cents, such as ``$50`` or ``$1,234.50``; ``?`` if unknown.
 
