@@ -72,7 +72,7 @@ def test_a_preview_does_not_warn_about_a_key_that_has_been_idle_since_a_burst(st
 )
 def test_an_amount_is_read_as_people_type_it(stand, typed, expected):
     key = make_key(stand, "app", limit=1)
-    assert "undo" not in limit(stand, "app", typed)
+    assert "is read as" not in limit(stand, "app", typed)
     assert limits(stand)[key] == expected
 
 
