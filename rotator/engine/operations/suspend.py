@@ -11,6 +11,7 @@ from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.engine.actions.deactivate import disable_keys_by_name
 from rotator.engine.actions.errors import ActionFailedError
+from rotator.engine.observation.ledgers import read_ledger
 from rotator.engine.operations.borrowed_keys import require_all_keys_stopped
 from rotator.engine.operations.customers import check_settings_applied
 from rotator.engine.operations.ledger_edits import edit_ledger
@@ -139,6 +140,9 @@ def _suspend_through_ledger(
             context, target, edits.SetDeactivation(suspension, frozenset(fallback.disabled_keys))
         )
     if outcome.verdict is not ResultCode.FAILED:
+        # After a move, the former group's ledger still has the keys that were old at that time.
+        if any(read_ledger(context.ledgers, name) for name in target.sibling_targets):
+            disable_keys_by_name(context, target, set())
         return require_all_keys_stopped(context, outcome)
     if fallback.has_succeeded:  # the process that causes the delay finishes the suspension
         detail = f"its keys are disabled, and stay disabled: {outcome.detail.rstrip('.')}. {_ADOPTED_KEY_WARNING}"

@@ -117,6 +117,19 @@ def test_the_customer_list_applies_again_after_a_suspension_whichever_group_is_f
     assert now(stand) == (True, 50)
 
 
+def test_a_suspension_disables_an_old_key_of_the_former_group(stand):
+    lists(stand, eu=ACTIVE)
+    assert stand.call("rotate", "eu/acme").exit_code == 0
+    lists(stand, us=ACTIVE)
+    lists(stand, eu=ENDED)
+    assert stand.call("customer", "suspend", "acme", "--group", "us").exit_code == 0
+    lists(stand)
+    assert [key["disabled"] for key in stand.issued().values()] == [True, True]
+    assert stand.call("customer", "resume", "acme", "--group", "us").exit_code == 0
+    lists(stand)
+    assert now(stand) == (True, 50)
+
+
 def test_a_customer_who_moved_can_be_suspended_without_vault(stand: Stand) -> None:
     lists(stand, eu=ACTIVE)
     lists(stand, us=ACTIVE)
