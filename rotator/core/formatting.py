@@ -166,9 +166,9 @@ def format_target_count(count: int) -> str:
     return "one target" if count == 1 else f"{count:,} targets"
 
 
-def format_until_reset(at: datetime | None) -> str:
+def format_until_reset(at: datetime | None, name: str = "limit") -> str:
     """Return text such as ``until 1 January``, or ``until you raise the limit`` for None."""
-    return f"until {at.day} {at:%B}" if at is not None else "until you raise the limit"
+    return f"until {at.day} {at:%B}" if at is not None else f"until you raise the {name}"
 
 
 def format_time_ago(at: datetime | None, now: datetime) -> str:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from math import inf
 
-from rotator.core.formatting import format_limit
+from rotator.core.formatting import format_limit, format_until_reset
 from rotator.core.reasons import Reason
 from rotator.core.target import LimitReset
 
@@ -41,8 +41,7 @@ class Stop:
 
     @property
     def until(self) -> str:
-        at = self.ends_at
-        return f"until {at.day} {at:%B}" if at else f"until you raise the {self.name}"
+        return format_until_reset(self.ends_at, self.name)
 
     @property
     def sentence(self) -> str:
