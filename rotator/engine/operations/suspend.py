@@ -141,7 +141,8 @@ def _suspend_through_ledger(
         )
     if outcome.verdict is not ResultCode.FAILED:
         # After a move, the former group's ledger still has the keys that were old at that time.
-        if any(read_ledger(context.ledgers, name) for name in target.sibling_targets):
+        siblings = (read_ledger(context.ledgers, name) for name in target.sibling_targets)
+        if any(ledger and (ledger.retiring or ledger.claim) for ledger in siblings):
             disable_keys_by_name(context, target, set())
         return require_all_keys_stopped(context, outcome)
     if fallback.has_succeeded:  # the process that causes the delay finishes the suspension

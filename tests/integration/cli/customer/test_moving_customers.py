@@ -130,6 +130,16 @@ def test_a_suspension_disables_an_old_key_of_the_former_group(stand):
     assert now(stand) == (True, 50)
 
 
+def test_the_suspension_of_a_moved_customer_without_old_keys_lists_no_keys(stand):
+    lists(stand, eu=ACTIVE)
+    lists(stand, us=ACTIVE)
+    lists(stand, eu=ENDED)
+    before = stand.sandbox.calls.count("openrouter", "GET", "*/keys")
+    assert stand.call("customer", "suspend", "acme", "--group", "us").exit_code == 0
+    assert stand.sandbox.calls.count("openrouter", "GET", "*/keys") == before
+    assert not now(stand)[0]
+
+
 def test_a_customer_who_moved_can_be_suspended_without_vault(stand: Stand) -> None:
     lists(stand, eu=ACTIVE)
     lists(stand, us=ACTIVE)
