@@ -173,7 +173,8 @@ def record_backup_page() -> dict[str, str]:
 
         terminal.run(f"STORE={store}\n{move_aside}")
         # The last command is a check, whose output the troubleshooting page shows.
-        output["adopt"] = "\n".join(map(terminal.show, adopt.splitlines()[:-1]))
+        for command in adopt.splitlines()[:-1]:
+            terminal.run(command)
     return output
 
 
