@@ -11,9 +11,9 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 
 from rotator.redaction import escape_control_characters, mask_keys
+from rotator.structs import Mutable
 
 _MIN_ITEMS = 10
 """Less work than this finishes too quickly to need a bar."""
@@ -22,8 +22,7 @@ _BAR_WIDTH = 24
 _ERASE_LINE = "\r\x1b[K"
 
 
-@dataclass(slots=True, eq=False)
-class _Wait:
+class _Wait(Mutable, eq=False):
     """A running step, and the whole seconds for which it has run."""
 
     text: str

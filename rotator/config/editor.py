@@ -6,7 +6,6 @@ import re
 import shlex
 import tomllib
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import timedelta
 
 from rotator.config.generator import IMPORTED_FROM_COMMENT, render_string, render_strings
@@ -23,6 +22,7 @@ from rotator.config.toml_edit import (
 )
 from rotator.config.toml_positions import index_key_lines, index_value_spans
 from rotator.core.scheduling.durations import format_duration
+from rotator.structs import Frozen
 
 SHELL = ("sh", "-c")
 """How the hooks that `rotator add` writes run their command."""
@@ -36,8 +36,7 @@ _LIMIT_COMMENT = re.compile(
 """The commented-out limit that `rotator.config.generator` writes at the end of a target."""
 
 
-@dataclass(frozen=True, slots=True)
-class ShellHook:
+class ShellHook(Frozen):
     """A ``[[hook]]`` that runs a shell command for each new key of one target.
 
     Attributes:

@@ -10,8 +10,9 @@ import tomllib
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import lru_cache
+
+from rotator.structs import Frozen
 
 KeyPath = tuple[str | int, ...]
 """The keys and array indexes that lead to a value, such as ``("target", 2, "name")``."""
@@ -24,8 +25,7 @@ _MAX_KEY_DEPTH = 100
 _WHITESPACE_OR_COMMENT = re.compile(r"(?:[ \t\r\n]|#[^\n]*)*")
 
 
-@dataclass(frozen=True, slots=True)
-class Statement:
+class Statement(Frozen):
     """A table's header, or a ``key = value`` pair, which may be inside an inline table.
 
     Attributes:

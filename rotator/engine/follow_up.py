@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from math import inf
 
 from rotator.core.keys.model import KeyLimit
@@ -45,10 +44,10 @@ from rotator.errors import (
     RotatorError,
     ServiceError,
 )
+from rotator.structs import Mutable, field
 
 
-@dataclass(slots=True)
-class FollowUp:
+class FollowUp(Mutable):
     """Collects what the actions of one reconcile leave to do, and does that afterwards."""
 
     key_warnings: tuple[str, ...] = ()

@@ -6,7 +6,7 @@ Customers are left out, because each key needs a request, and their spent limits
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import replace
+from copy import replace
 from http import HTTPStatus
 
 from rotator.core.keys.attachments import AttachmentKind

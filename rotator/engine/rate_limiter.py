@@ -22,13 +22,13 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from enum import IntEnum
 
 from rotator.core.model.backoff import RejectionStreak
 from rotator.errors import ShutdownRequestedError, TransientError
 from rotator.ports import Clock
+from rotator.structs import Frozen
 
 MAX_WAIT_SECONDS = 20.0
 """The longest expected wait for a turn in the queue. Otherwise the action is rescheduled."""
@@ -84,8 +84,7 @@ _DAILY_QUOTA_FRACTION = dict.fromkeys(WritePriority, 0.98) | {
 _SIGN_UP_QUOTA_FRACTION = 0.8
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class _Ticket:
+class _Ticket(Frozen, eq=False):
     """A waiting worker's entry in the queue, with the arguments of `RateLimiter.acquire`."""
 
     priority: WritePriority

@@ -160,10 +160,10 @@ def report_failing_hooks(context: Context, now: datetime) -> AccountReport | Non
         return None
     problems = tuple(
         AccountProblem(
-            ProblemKind.THRESHOLD_HOOK_FAILING,
-            f"the {hook.name} keeps failing: {state.error}",
-            _ADVICE,
-            AlertId(_ALERT_SUBJECT, hook.id, now),
+            kind=ProblemKind.THRESHOLD_HOOK_FAILING,
+            summary=f"the {hook.name} keeps failing: {state.error}",
+            advice=_ADVICE,
+            alert=AlertId(_ALERT_SUBJECT, hook.id, now),
         )
         for hook in hooks
         if (state := states.get(hook.id))

@@ -10,10 +10,10 @@ import os
 import re
 import socket
 import ssl
-from dataclasses import dataclass
 
 from rotator.errors import Problem, iter_causes
 from rotator.network.connector import ResolutionTimeoutError
+from rotator.structs import Frozen
 
 _UNTRUSTED_CA_CODES = {18, 19, 20, 21}
 """OpenSSL's verification codes for a certificate that no trusted authority has signed."""
@@ -24,8 +24,7 @@ _HOSTNAME_MISMATCH_CODES = {62, 64}
 _RENEW_ADVICE = "renew the server's certificate, or check the address"
 
 
-@dataclass(frozen=True, slots=True)
-class NetworkAdvice:
+class NetworkAdvice(Frozen):
     """How the operator changes the way to one endpoint. Each attribute is part of a sentence.
 
     Attributes:

@@ -13,18 +13,19 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
 from datetime import UTC, datetime
 from typing import Self
 from urllib.parse import urlsplit
+
+from msgspec import Struct, field
 
 _COMPLETION_REQUEST = json.dumps(
     {"model": "sandbox/echo", "messages": [{"role": "user", "content": "ping"}]}
 )
 
 
-@dataclass(frozen=True, slots=True)
-class ConsumerTarget:
+class ConsumerTarget(Struct, frozen=True):
     """The name of one consumer, and the Vault field from which it reads its key."""
 
     name: str
@@ -33,8 +34,7 @@ class ConsumerTarget:
     field: str
 
 
-@dataclass(frozen=True, slots=True)
-class Failure:
+class Failure(Struct, frozen=True):
     """A request to OpenRouter that failed from the application's point of view."""
 
     target: str
@@ -46,8 +46,7 @@ class Failure:
     key_hash: str | None
 
 
-@dataclass(slots=True)
-class Report:
+class Report(Struct):
     """The request counts and failures of all consumers so far."""
 
     calls: int = 0

@@ -9,13 +9,13 @@ import struct
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from datetime import datetime
 from email.utils import format_datetime
 from enum import StrEnum
 from fnmatch import fnmatchcase
 from typing import Any
 
+from msgspec import Struct, field
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -46,8 +46,7 @@ class FaultKind(StrEnum):
     """The request takes effect, and the connection is closed halfway through the response."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Fault:
+class Fault(Struct, frozen=True, kw_only=True):
     """A fault to inject: which requests it affects, how often, and how.
 
     If several faults match a request, all LATENCY faults and the first other fault are triggered.
@@ -72,8 +71,7 @@ class Fault:
     reset: bool = False
 
 
-@dataclass(slots=True)
-class _Rule:
+class _Rule(Struct):
     """An added fault, with its hit count and its own seeded random number generator."""
 
     fault: Fault
@@ -140,8 +138,7 @@ class Faults:
         return triggered
 
 
-@dataclass(frozen=True, slots=True)
-class Call:
+class Call(Struct, frozen=True):
     """A request that arrived at one of the APIs."""
 
     api: str
@@ -149,8 +146,7 @@ class Call:
     path: str
 
 
-@dataclass(slots=True)
-class CallLog:
+class CallLog(Struct):
     """A log of all requests that arrived, including those that failed or were rejected."""
 
     _calls: list[Call] = field(default_factory=list)

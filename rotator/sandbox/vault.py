@@ -15,10 +15,10 @@ import threading
 import uuid
 from collections.abc import Callable, Mapping
 from copy import deepcopy
-from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from msgspec import Struct
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
@@ -75,14 +75,14 @@ class DeletedError(VaultError):
         return _envelope({"data": None, "metadata": self.metadata})
 
 
-@dataclass(slots=True)
-class Version:
+class Version(Struct):
     """One version of a KV v2 secret. `data` is None after the version is destroyed."""
 
-    data: dict[str, Any] | None = field(repr=False)
+    data: dict[str, Any] | None
     created_time: str
     deletion_time: str = ""
     destroyed: bool = False
+    __repr__ = object.__repr__  # hides `data`
 
     def deleted(self, now: datetime) -> bool:
         """Return whether the deletion time has passed. A scheduled deletion is in the future."""
@@ -97,14 +97,14 @@ class Version:
         }
 
 
-@dataclass(slots=True)
-class _Token:
-    id: str = field(repr=False)
+class _Token(Struct):
+    id: str
     policies: tuple[str, ...]
     ttl: timedelta | None
     """None if the token never expires."""
     expires_at: datetime | None
     replicated_at: datetime | None = None
+    __repr__ = object.__repr__  # hides `id`
 
     def seconds_left(self, now: datetime) -> int:
         """Return the seconds until the token expires, or 0 if it never does."""

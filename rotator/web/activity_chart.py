@@ -6,7 +6,6 @@ Positions are percentages of the plot, so that the bars stretch with the window 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import date
 from math import ceil, floor, log10
 
@@ -14,6 +13,7 @@ from rotator.core.formatting import format_money
 from rotator.core.spending.activity import ActivityReport, format_day
 from rotator.core.spending.surges import Surge, find_largest_surge
 from rotator.core.spending.usage import SpendAmount
+from rotator.structs import Frozen
 
 MAX_MODELS = 5
 """How many models have a color of their own. The others share one."""
@@ -23,8 +23,7 @@ _BAR_SHARE_OF_DAY = 0.74
 _DAYS_BETWEEN_LABELS = 7
 
 
-@dataclass(frozen=True, slots=True)
-class ChartSeries:
+class ChartSeries(Frozen):
     """The credits spent on each day on one model, or on all minor models. `style` is a CSS class."""
 
     name: str
@@ -32,8 +31,7 @@ class ChartSeries:
     amounts: Sequence[float]
 
 
-@dataclass(frozen=True, slots=True)
-class ChartSegment:
+class ChartSegment(Frozen):
     """One series' part of a day's bar."""
 
     series: ChartSeries
@@ -42,8 +40,7 @@ class ChartSegment:
     height: float
 
 
-@dataclass(frozen=True, slots=True)
-class ChartDay:
+class ChartDay(Frozen):
     """One day's bar, with a segment for each series from the bottom up. `x` is its center."""
 
     label: str
@@ -53,8 +50,7 @@ class ChartDay:
     is_incomplete: bool
 
 
-@dataclass(frozen=True, slots=True)
-class SurgeMark:
+class SurgeMark(Frozen):
     """The highlighted days of a surge, and the rest of the sentence that begins with its model."""
 
     x: float
@@ -63,8 +59,7 @@ class SurgeMark:
     text: str
 
 
-@dataclass(frozen=True, slots=True)
-class ActivityChart:
+class ActivityChart(Frozen):
     """The chart. `gridlines` has the position and the label of each horizontal line."""
 
     series: Sequence[ChartSeries]

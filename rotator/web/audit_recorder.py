@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections import Counter, deque
-from dataclasses import asdict, dataclass
 from datetime import datetime
 
 from rotator.adapters.audit import history
@@ -15,13 +14,13 @@ from rotator.errors import AuditUnavailableError
 from rotator.events import GRACE_STEP, Event, LedgerChange, Phase, Result, Resync
 from rotator.ports import AuditSink, Clock, UnsettledIntent
 from rotator.redaction import redact
+from rotator.structs import Frozen, asdict
 
 MAX_RECENT_EVENTS = 200
 """How many events are kept for the status page. One sentence there summarizes several events."""
 
 
-@dataclass(frozen=True, slots=True)
-class RecordedEvent:
+class RecordedEvent(Frozen):
     """An audit event, and when it was written by the local clock."""
 
     at: datetime

@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from dataclasses import replace
+from copy import replace
 
 import hvac
 import pytest

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import fields
 from functools import partial
 from typing import Any
 
@@ -12,6 +11,7 @@ import pytest
 
 from rotator.sandbox.openrouter import ApiError, Deviations, key_hash
 from rotator.sandbox.server import Sandbox
+from rotator.structs import fields
 from tests.sandbox.caller import Caller, error_status, message, send
 from tests.support.clock import ManualClock
 from tests.support.scenarios.access import custom

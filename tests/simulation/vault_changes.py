@@ -11,7 +11,7 @@ every run's convergence.
 from __future__ import annotations
 
 import random
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 

@@ -12,7 +12,7 @@ import plistlib
 import shlex
 import subprocess
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from unittest import mock
 

@@ -11,7 +11,6 @@ import json
 import re
 import secrets
 from collections.abc import Iterator
-from dataclasses import dataclass, fields
 from datetime import UTC, datetime
 from io import BufferedIOBase
 from pathlib import Path
@@ -20,6 +19,7 @@ from typing import Any, BinaryIO, cast
 from rotator.errors import AuditUnavailableError
 from rotator.events import EVENT_TYPES, Event
 from rotator.redaction import redact, redact_bytes
+from rotator.structs import Frozen
 
 GENESIS_DIGEST = "0" * 64
 """The `prev` of a line that has no predecessor."""
@@ -44,8 +44,7 @@ LINE_PREFIX = b'{"ts":"'
 _LINE_END_PATTERN = re.compile(rb'(?:null|[^\\]")}\s*$')
 
 
-@dataclass(frozen=True, slots=True)
-class ChainPosition:
+class ChainPosition(Frozen):
     """The end of a hash chain, from which the next line continues.
 
     Attributes:
@@ -120,7 +119,7 @@ def encode_event(
 def field_names(event: type[Event]) -> tuple[str, ...]:
     """Return the JSON keys of an event type's line, in order."""
     common = {*LEADING_FIELDS, *TRAILING_FIELDS}
-    specific = (field.name for field in fields(event) if field.name not in common)
+    specific = (name for name in event.__struct_fields__ if name not in common)
     return (*LEADING_FIELDS, *specific, *TRAILING_FIELDS)
 
 

@@ -9,10 +9,10 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
 
 from rotator.adapters.audit.format import LINE_PREFIX, MAX_READ_LINE_BYTES, parse_event
+from rotator.structs import Frozen
 
 _QUOTED_LINE_PREFIX = re.compile(rb'\{\\+"ts\\+":')
 _REST_OF_STRING = re.compile(rb'(?:[^"\\]|\\.)*+"')
@@ -29,8 +29,7 @@ _EVENT_FIELD = re.compile(
 _DECODER = json.JSONDecoder()
 
 
-@dataclass(frozen=True, slots=True)
-class LogLine:
+class LogLine(Frozen):
     """One line of a log, split into events and other text.
 
     Attributes:

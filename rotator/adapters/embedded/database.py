@@ -7,7 +7,6 @@ import stat
 import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from rotator.adapters.embedded.errors import (
@@ -23,6 +22,7 @@ from rotator.adapters.embedded.files import StoreDirectory
 from rotator.adapters.embedded.lock import LOCK_NAME, SharedLock
 from rotator.adapters.embedded.move_marker import reject_if_moved
 from rotator.errors import STORE, RejectedError
+from rotator.structs import Mutable, field
 from rotator.wait_budget import WaitBudget
 
 DATABASE_NAME = "rotator.db"
@@ -65,8 +65,7 @@ _SCHEMA = (
 )
 
 
-@dataclass(slots=True)
-class _SharedConnection:
+class _SharedConnection(Mutable):
     """A connection that is opened on first use, and the lock that threads take to use it."""
 
     lock: threading.Lock = field(default_factory=threading.Lock)

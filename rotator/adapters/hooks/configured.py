@@ -7,7 +7,6 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -28,6 +27,7 @@ from rotator.core.target import (
 )
 from rotator.ports import Clock
 from rotator.secret import Secret
+from rotator.structs import Frozen
 
 _NOTIFICATION_TEMPLATES = {
     HookEvent.PUBLISHED: (
@@ -45,8 +45,7 @@ _NOTIFICATION_TEMPLATES = {
 """The title and the text of each notification."""
 
 
-@dataclass(frozen=True, slots=True)
-class Hook:
+class Hook(Frozen):
     """One ``[[hook]]`` of the configuration, with what it needs to run.
 
     Attributes:
@@ -168,9 +167,9 @@ def _identify(hooks: Iterable[HookTable]) -> Iterator[HookInfo]:
         settings = json.dumps([hook.on, hook.targets, hook.call, str(hook.directory), hook.push])
         seen[settings] += 1
         yield HookInfo(
-            hashlib.sha256(f"{settings} {seen[settings]}".encode()).hexdigest()[:16],
-            HookEvent(hook.on),
-            hook.push,
+            id=hashlib.sha256(f"{settings} {seen[settings]}".encode()).hexdigest()[:16],
+            on=HookEvent(hook.on),
+            is_push=hook.push,
             is_command=not isinstance(hook.call, str),
             application=str(hook.directory) if _has_form_of_add(hook) else None,
             name=_format_name(number, hook),

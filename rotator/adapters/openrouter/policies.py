@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -32,6 +31,7 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from rotator.ports import Clock
+from rotator.structs import Frozen
 
 _POLICIES_PATH = "/guardrails/policies"
 _ROUTES = {
@@ -47,8 +47,7 @@ _BETA_TIMEOUT_SECONDS = 3.0
 """The timeout for listing rate limit policies, whose failure must not use up a rotation's time."""
 
 
-@dataclass(frozen=True, slots=True)
-class _AssignmentState:
+class _AssignmentState(Frozen):
     """A key's assignments for one policy type. A write must quote them, as a check-and-set."""
 
     policy_ids: list[str]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from copy import replace
 
 from rotator.adapters.openrouter import errors
 from rotator.adapters.openrouter.client import OpenRouterClient

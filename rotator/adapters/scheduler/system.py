@@ -7,18 +7,17 @@ import shlex
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.adapters.scheduler.model import SchedulerError
 from rotator.network.sanitize import sanitize_message
 from rotator.regular_files import write_atomically
+from rotator.structs import Frozen
 
 _COMMAND_TIMEOUT_SECONDS = 60
 
 
-@dataclass(frozen=True, slots=True)
-class CommandResult:
+class CommandResult(Frozen):
     """A finished command. Its output is decoded without loss, whatever the encoding."""
 
     command: Sequence[str]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
@@ -17,6 +16,7 @@ from rotator.adapters.vault.errors import SERVICE
 from rotator.adapters.vault.kv import VaultSecretStore, list_folder
 from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.ports import Clock, SecretVersion
+from rotator.structs import Frozen
 
 MAX_REQUESTS_PER_SECOND = 200
 """The search's rate limit. Even a small Vault handles thousands of requests per second."""
@@ -33,8 +33,7 @@ _MAX_CONSECUTIVE_FAILURES = 8
 _CAPABILITIES_BATCH_SIZE = 500
 
 
-@dataclass(frozen=True, slots=True)
-class SecretListing:
+class SecretListing(Frozen):
     """The secrets that a search found, and what it had to skip.
 
     Attributes:

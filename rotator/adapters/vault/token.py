@@ -7,7 +7,7 @@ import random
 import threading
 from collections import deque
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
 from http import HTTPStatus
 from itertools import count
 from typing import Any
@@ -25,6 +25,7 @@ from rotator.adapters.vault.login import (
 from rotator.errors import ServiceError, TransientError, UnauthorizedError
 from rotator.ports import Clock
 from rotator.secret import Secret
+from rotator.structs import Frozen, field
 
 RENEW_AT_TTL_FRACTION = 2 / 3
 """The fraction of its TTL after which a token is renewed, at the latest."""
@@ -61,8 +62,7 @@ def is_personal_token(token: Mapping[str, Any]) -> bool:
     return has_user_login(token) and not token.get("period")
 
 
-@dataclass(frozen=True, slots=True)
-class CachedToken:
+class CachedToken(Frozen):
     """The token in use. Times are monotonic, and infinity means never.
 
     Attributes:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import uuid
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +45,7 @@ from rotator.services.account.selftest import (
     run_account_selftest,
 )
 from rotator.services.common.standalone import NetworkOptions, StandaloneAccess
+from rotator.structs import Frozen
 
 _MODEL_PATTERN = re.compile(r"[\w.~-]{1,100}/[\w.:-]{1,100}", re.ASCII)
 _CHECK_ID_WIDTH = max(map(len, SelftestCheck))
@@ -216,8 +216,7 @@ def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
         print_notice("it spends nothing.")
 
 
-@dataclass(frozen=True, slots=True)
-class _SelftestPrinter:
+class _SelftestPrinter(Frozen):
     """Prints results as they arrive, unless `quiet`. Leftover test keys are always reported."""
 
     quiet: bool

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
 from typing import Any
 
@@ -33,14 +32,14 @@ from rotator.core.spending.activity import (
 from rotator.core.spending.usage import REPORT_DECIMALS, SpendAmount
 from rotator.errors import ServiceError
 from rotator.services.account.activity import UnusableLedgerError, query_activity
+from rotator.structs import Frozen
 
 _MIN_BAR_COLUMNS = 8
 _MAX_BAR_COLUMNS = 40
 _EIGHTHS = " ▏▎▍▌▋▊▉"
 
 
-@dataclass(frozen=True, slots=True)
-class _Line:
+class _Line(Frozen):
     """The spending on one day or one model."""
 
     name: str

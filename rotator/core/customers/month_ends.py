@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Container, Mapping
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -13,10 +12,10 @@ from rotator.core.customers.scheduled_settings import parse_schedule
 from rotator.core.customers.settings import DEFAULT, Customer
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import AccessState
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class Subscription:
+class Subscription(Frozen):
     """A customer's plan and state at some time.
 
     Attributes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from heapq import nsmallest
 from typing import Any
@@ -12,6 +11,7 @@ from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.keys.owner import KeyOwner, KeyRole
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.redaction import mask_keys
+from rotator.structs import Frozen
 
 MAX_RECORDED_KEYS = 20
 
@@ -19,8 +19,7 @@ _MAX_NAME_CHARS = 120
 _UNKNOWN_CREATION = datetime.min.replace(tzinfo=UTC)
 
 
-@dataclass(frozen=True, slots=True)
-class RecordedKey:
+class RecordedKey(Frozen):
     """What an auditor needs to know about a key, even after its deletion."""
 
     hash: str
@@ -36,8 +35,7 @@ class RecordedKey:
         return self.created_at is None or at - self.created_at > max_age
 
 
-@dataclass(frozen=True, slots=True)
-class AgeRecord:
+class AgeRecord(Frozen):
     """The working keys in one complete listing of the account.
 
     Attributes:

@@ -6,11 +6,11 @@ OpenRouter creates a key without any attachments, so a rotation has to copy them
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Annotated
 
 from rotator.core.stored import Stored
+from rotator.structs import Frozen
 
 MAX_ALLOWLIST_KEYS = 100
 """Maximum number of keys on an allowlist."""
@@ -49,8 +49,7 @@ LISTABLE_KINDS = tuple(kind for kind in AttachmentKind if not kind.is_policy)
 """The kinds for which one listing shows all keys. Policies are looked up one key at a time."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Attachment:
+class Attachment(Frozen, order=True):
     """A reference to an OpenRouter object to which a key is attached."""
 
     kind: Annotated[AttachmentKind, Stored("kind")]

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from itertools import pairwise
 
 from rotator.core.keys.age_records import MAX_RECORDED_KEYS, AgeRecord, RecordedKey
+from rotator.structs import Frozen
 
 _DAY = timedelta(days=1)
 
 
-@dataclass(frozen=True, slots=True)
-class Breach:
+class Breach(Frozen):
     """A key that worked although it was too old, with the first and last record that show this."""
 
     key: RecordedKey
@@ -26,8 +25,7 @@ class Breach:
         return self.key.age_at(self.last_seen_at)
 
 
-@dataclass(frozen=True, slots=True)
-class ComplianceReport:
+class ComplianceReport(Frozen):
     """What the records show about a period.
 
     Attributes:

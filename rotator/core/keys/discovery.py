@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
 from datetime import datetime
 from itertools import takewhile
 
@@ -14,14 +13,14 @@ from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import GONE_INSTALLATION_ADVICE, KeyMarker, parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.target import parse_customer_ref
+from rotator.structs import Frozen
 
 _MAX_TARGET_NAME_CHARS = 63
 _MAX_PRINTED_NOTES = 10
 _INVALID_NAME_CHARS = re.compile(r"[^a-z0-9]+")
 
 
-@dataclass(frozen=True, slots=True)
-class KeyLocation:
+class KeyLocation(Frozen):
     """A secret field that contains something that looks like an OpenRouter key.
 
     Attributes:
@@ -43,8 +42,7 @@ class KeyLocation:
         return f"{self.secret}, field {self.field}"
 
 
-@dataclass(frozen=True, slots=True)
-class ProposedTarget:
+class ProposedTarget(Frozen):
     """A target for a generated configuration, or a customer group recovered from existing state.
 
     Attributes:
@@ -68,8 +66,7 @@ class ProposedTarget:
     imported_from: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class DiscoveryResult:
+class DiscoveryResult(Frozen):
     """The proposed targets, and the summary sentences to print."""
 
     targets: tuple[ProposedTarget, ...]

@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 
 from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_guardrails
 from rotator.core.keys.model import KeyLimit
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class PolicySummary:
+class PolicySummary(Frozen):
     """One guardrail policy of a workspace.
 
     Attributes:
@@ -35,8 +35,7 @@ class PolicySummary:
     key_count: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class WorkspaceWidePolicy:
+class WorkspaceWidePolicy(Frozen):
     """A budget policy of the account, which caps each key of a workspace, whatever its own policy."""
 
     budget: KeyLimit | None

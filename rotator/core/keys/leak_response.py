@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from rotator.core.formatting import format_names, quote_untrusted, short_hash
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
@@ -11,10 +10,10 @@ from rotator.core.keys.owner import KeyOwner, KeyRole
 from rotator.core.reasons import Reason
 from rotator.core.store_kind import StoreKind
 from rotator.core.target import SecretRef, parse_customer_ref
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class LeakAssessment:
+class LeakAssessment(Frozen):
     """The facts about a leaked key that decide how it is stopped.
 
     Attributes:
@@ -72,8 +71,7 @@ class LeakAssessment:
         return is_untracked and self.owner.target in self.unreadable_targets
 
 
-@dataclass(frozen=True, slots=True)
-class ReplaceStrategy:
+class ReplaceStrategy(Frozen):
     """Publish a new key for every target that serves the leaked key, then disable that key."""
 
     target: str
@@ -83,8 +81,7 @@ class ReplaceStrategy:
         return f"A new key will be published for {self.target} and any other target that uses the leaked key, and then the leaked key will be disabled."
 
 
-@dataclass(frozen=True, slots=True)
-class RetireStrategy:
+class RetireStrategy(Frozen):
     """Disable a leaked old key, and leave the target's other keys unchanged."""
 
     target: str
@@ -94,8 +91,7 @@ class RetireStrategy:
         return f"The key will be disabled. The other keys of {self.target} stay as they are."
 
 
-@dataclass(frozen=True, slots=True)
-class DisableStrategy:
+class DisableStrategy(Frozen):
     """Disable a leaked key that no target is known to serve.
 
     Attributes:
@@ -121,8 +117,7 @@ class DisableStrategy:
         return f"The key will be disabled, and {impact}."
 
 
-@dataclass(frozen=True, slots=True)
-class OtherInstallationStrategy:
+class OtherInstallationStrategy(Frozen):
     """Delete another installation's key, but only if the operator confirms the target's name."""
 
     target: str
@@ -140,15 +135,13 @@ class OtherInstallationStrategy:
         return (self.target,)
 
 
-@dataclass(frozen=True, slots=True)
-class ManualStrategy:
+class ManualStrategy(Frozen):
     """Tell the operator how to stop a key that rotator cannot stop."""
 
     description: str
 
 
-@dataclass(frozen=True, slots=True)
-class NoActionStrategy:
+class NoActionStrategy(Frozen):
     """Do nothing, because the key is already invalid and no target needs a replacement."""
 
 

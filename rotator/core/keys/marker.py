@@ -8,7 +8,9 @@ the whole name: a key whose name only starts like a marker is not ours.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, replace
+from copy import replace
+
+from rotator.structs import Frozen
 
 _NAME_PATTERN = r"[a-z0-9][a-z0-9._-]{0,62}"
 CUSTOMER_ID_PATTERN = r"[A-Za-z0-9][A-Za-z0-9_.@+-]{0,127}"
@@ -26,8 +28,7 @@ GONE_INSTALLATION_ADVICE = "If that installation is gone, see `rotator docs back
 """For a key with another installation's marker, which may be the user's own former installation."""
 
 
-@dataclass(frozen=True, slots=True)
-class KeyMarker:
+class KeyMarker(Frozen):
     """The installation, target and attempt that created a key.
 
     Attributes:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
+from rotator import structs
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
+from rotator.structs import Frozen
 
 
 class KeyRole(StrEnum):
@@ -82,8 +85,7 @@ def classify_key(
     return KeyOwner(KeyRole.LEFT_BEHIND, recorded or marker.target, is_unmanaged=is_unmanaged)
 
 
-@dataclass(frozen=True, slots=True)
-class KeyOwners:
+class KeyOwners(Frozen):
     """An index of the owners of the account's keys.
 
     Attributes:
@@ -96,7 +98,7 @@ class KeyOwners:
     known: Mapping[str, KeyOwner]
     unreadable_targets: tuple[str, ...]
     installation: str
-    deleted: Mapping[str, KeyOwner] = field(default_factory=dict)
+    deleted: Mapping[str, KeyOwner] = structs.field(default_factory=dict)
 
     def find_owner(self, key: IssuedKey) -> KeyOwner:
         """Return a key's owner from the index or, failing that, from the key's marker."""

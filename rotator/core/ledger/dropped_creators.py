@@ -5,10 +5,9 @@ It is an entry of `Ledger.extensions`, for a target that `rotate --drop-creator`
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from rotator.core.ledger.extensions import Extension
 from rotator.core.ledger.model import Ledger
+from rotator.structs import Frozen
 
 
 def list_dropped_creators(ledger: Ledger) -> list[object]:
@@ -16,8 +15,7 @@ def list_dropped_creators(ledger: Ledger) -> list[object]:
     return stored if isinstance(stored, list) else []
 
 
-@dataclass(frozen=True, slots=True)
-class DropCreator:
+class DropCreator(Frozen):
     """Keep a member from becoming the creator of a later key."""
 
     creator: str

@@ -6,7 +6,7 @@ target can return. Afterwards it is the one old key that its own secret does not
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from copy import replace
 from datetime import UTC, datetime
 from typing import ClassVar
 
@@ -16,10 +16,10 @@ from rotator.core.ledger.extensions import Extension
 from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class RevokedLastKey:
+class RevokedLastKey(Frozen):
     """The key's hash, and when it was revoked."""
 
     hash: str
@@ -58,8 +58,7 @@ def is_still_revoked(ledger: Ledger | None, key_hash: str | None, key: IssuedKey
     return record is not None and record.hash == key_hash and (key is None or key.disabled)
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetLastKey:
+class ForgetLastKey(Frozen):
     """Remove the record, so that the key stays."""
 
     audit_name: ClassVar[str] = "remove_target"
@@ -69,8 +68,7 @@ class ForgetLastKey:
         return ledger.with_extension(Extension.REVOKED_LAST_KEY, None) if ledger.served else ledger
 
 
-@dataclass(frozen=True, slots=True)
-class RetireLastKey:
+class RetireLastKey(Frozen):
     """Turn the revoked served key into an old key that has been disabled since `at`."""
 
     audit_name: ClassVar[str] = "retire"

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import datetime
 from math import inf
 
 from rotator.core.formatting import format_limit, format_until_reset
 from rotator.core.reasons import Reason
 from rotator.core.target import LimitReset
+from rotator.structs import Frozen
 
 _LABELS = {
     Reason.LIMIT_SPENT: "limit reached",
@@ -19,8 +19,7 @@ _LABELS = {
 } | dict.fromkeys((Reason.DISABLED, Reason.DISABLED_BY_HAND, Reason.OVER_LIMIT), "disabled")
 
 
-@dataclass(frozen=True, slots=True)
-class Stop:
+class Stop(Frozen):
     """Why paid requests are rejected. Only `reason` may be shown to a customer.
 
     Attributes:

@@ -8,7 +8,7 @@ latest observation. They share a stored record of the alerts that were sent. An 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import KW_ONLY, dataclass, replace
+from copy import replace
 from datetime import datetime, timedelta
 from enum import IntEnum, auto
 from typing import Any
@@ -19,6 +19,7 @@ from rotator.core.reasons import Reason
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.target import Target, parse_customer_ref
 from rotator.errors import STORE, VAULT, OutcomeUnknownError, ServiceError, TransientError
+from rotator.structs import Frozen
 
 SentAlerts = Mapping[str, Mapping[str, datetime]]
 """When each alert was sent, by subject and then by the alert's name."""
@@ -84,8 +85,15 @@ _TYPE_BY_SEVERITY = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Alert:
+class _AlertOptions(Frozen, kw_only=True):
+    position: float = 0.0
+    second_name: str = ""
+    outage_name: str = ""
+    notify_after: timedelta = timedelta()
+    urgent_after: timedelta = timedelta()
+
+
+class Alert(_AlertOptions):
     """One problem that operators are notified of, or the end of a subject's problems.
 
     Attributes:
@@ -106,12 +114,6 @@ class Alert:
     text: str
     severity: AlertSeverity
     headline: str
-    _: KW_ONLY
-    position: float = 0.0
-    second_name: str = ""
-    outage_name: str = ""
-    notify_after: timedelta = timedelta()
-    urgent_after: timedelta = timedelta()
 
     @property
     def rank(self) -> tuple[AlertSeverity, float]:
@@ -122,8 +124,13 @@ class Alert:
         return (self.name, self.second_name) if self.second_name else (self.name,)
 
 
-@dataclass(frozen=True, slots=True)
-class AlertSet:
+class _AlertSetOptions(Frozen, kw_only=True):
+    recovery: Alert | None = None
+    unchecked: tuple[str, ...] = ()
+    marks: tuple[str, ...] = ()
+
+
+class AlertSet(_AlertSetOptions):
     """The active alerts of one subject at one time.
 
     Attributes:
@@ -135,10 +142,6 @@ class AlertSet:
 
     observed_at: datetime
     alerts: tuple[Alert, ...] = ()
-    _: KW_ONLY
-    recovery: Alert | None = None
-    unchecked: tuple[str, ...] = ()
-    marks: tuple[str, ...] = ()
 
 
 def name_outage_subject(subject: str) -> str:

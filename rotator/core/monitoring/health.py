@@ -6,13 +6,12 @@ seconds on the caller's clock, which for the daemon stands still while the machi
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from rotator.structs import Frozen
 
 LASTING_FAILURE_SECONDS = 3600.0
 
 
-@dataclass(frozen=True, slots=True)
-class Attempt:
+class Attempt(Frozen):
     """The latest attempt to use something that rotator depends on.
 
     Attributes:
@@ -25,8 +24,7 @@ class Attempt:
     has_own_alert: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Evidence:
+class Evidence(Frozen):
     """What a process knows about its dependencies. None means that there was no attempt yet.
 
     Attributes:
@@ -40,8 +38,7 @@ class Evidence:
     has_undelivered_alerts: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Health:
+class Health(Frozen):
     """The result of `assess_health`.
 
     Attributes:

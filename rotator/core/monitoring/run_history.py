@@ -8,13 +8,13 @@ that is on time is not reported as stopped.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import combinations, pairwise
 from typing import Any
 
 from rotator.core.formatting import format_timestamp
 from rotator.core.scheduling.timestamps import parse_timestamp
+from rotator.structs import Frozen
 
 DEFAULT_RUN_INTERVAL = timedelta(minutes=15)
 """The interval of the schedule that `rotator service install` writes, and of the manual's examples."""
@@ -28,8 +28,7 @@ _MIN_WEEKEND = timedelta(days=1)
 _MAX_WEEKEND = timedelta(days=4)
 
 
-@dataclass(frozen=True, slots=True)
-class RunHistory:
+class RunHistory(Frozen):
     """When `run --once` last finished without a terminal.
 
     Attributes:

@@ -7,7 +7,7 @@ this, and never the alerts about a target.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 from datetime import datetime
 from functools import lru_cache
 

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from rotator.core.model.actions import Finding, Plan
 from rotator.core.planner.drift import MISSING_KEY_ADVICE
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import AccessState
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class KeyProblem:
+class KeyProblem(Frozen):
     """A problem with a target's key, and the next step. Unless it is a failure, the key works."""
 
     detail: str

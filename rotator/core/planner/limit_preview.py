@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 
 from rotator.core.keys.model import IssuedKey
@@ -37,14 +37,14 @@ def build_preview_snapshot(
     if ledger is not None and identity.copied_from and ledger.installation != identity.installation:
         ledger = ledger.fork_for_copy(identity.installation)
     return Snapshot(
-        target,
-        identity,
-        PlannerSettings(timedelta(), adopt_over, 0),
-        ClaimIds("", ""),
-        now,
-        now,
-        ObservedLedger(0, None, ledger),
-        ObservedSecret(0, None, live=True),
+        target=target,
+        identity=identity,
+        settings=PlannerSettings(timedelta(), adopt_over, 0),
+        claim_ids=ClaimIds("", ""),
+        now=now,
+        store_now=now,
+        observed_ledger=ObservedLedger(0, None, ledger),
+        secret=ObservedSecret(0, None, live=True),
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
 from itertools import pairwise
@@ -29,6 +29,7 @@ from rotator.core.scheduling.windows import (
     wall_time_to_utc,
 )
 from rotator.core.target import RotationPolicy, Target
+from rotator.structs import Frozen
 
 BACKOFF_BASE = timedelta(seconds=30)
 """The delay after a first failure, before jitter is subtracted."""
@@ -53,8 +54,7 @@ _SAMPLE_SIZE = 1500
 _SAMPLE_MIDNIGHTS = 400
 
 
-@dataclass(frozen=True, slots=True)
-class RotationDue:
+class RotationDue(Frozen):
     """The earliest time at which a key may be replaced, and the reason.
 
     The key is due if `at` is not after the current time.

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta
 from typing import NamedTuple
 
 from rotator.core.spending.usage import SpendAmount
+from rotator.structs import Frozen, field
 
 ACTIVITY_DAYS = 30
 
@@ -24,8 +24,7 @@ class ActivityCounts(NamedTuple):
     completion_tokens: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class ActivityRow:
+class ActivityRow(Frozen):
     """Spending on one model on one UTC day. A model has a row for each provider that served it."""
 
     day: date
@@ -34,8 +33,7 @@ class ActivityRow:
     counts: ActivityCounts = field(default_factory=ActivityCounts)
 
 
-@dataclass(frozen=True, slots=True)
-class DaySpan:
+class DaySpan(Frozen):
     """The UTC days from `first` to `last`, both included."""
 
     first: date = date.min
@@ -45,8 +43,7 @@ class DaySpan:
         return self.first <= day <= self.last
 
 
-@dataclass(frozen=True, slots=True)
-class ActivityReport:
+class ActivityReport(Frozen):
     """The spending of an account, or of some of its keys.
 
     Attributes:

@@ -6,7 +6,7 @@ comes from a short history of days instead, which the key listings provide.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from copy import replace
 from datetime import date, datetime, timedelta
 from itertools import dropwhile
 from typing import NamedTuple
@@ -15,6 +15,7 @@ from rotator.core.formatting import format_money
 from rotator.core.keys.model import SpendCounters
 from rotator.core.spending.activity import format_day
 from rotator.core.spending.usage import is_near_daily_reset
+from rotator.structs import Frozen
 
 MIN_ANOMALY_USD = 20.0
 """Daily spending below this amount is never an anomaly, however low the baseline is."""
@@ -37,8 +38,7 @@ class Anomaly(NamedTuple):
     usual: float
 
 
-@dataclass(frozen=True, slots=True)
-class SpendHistory:
+class SpendHistory(Frozen):
     """The recent spending of a target or key. It changes once a day, and when an anomaly begins.
 
     Attributes:

@@ -7,7 +7,7 @@ round them up. Configured and inherited limits are sent unchanged.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from copy import replace
 from decimal import ROUND_FLOOR, Decimal
 from math import fsum, inf
 
@@ -22,6 +22,7 @@ from rotator.core.ledger.model import (
     SpendingReading,
 )
 from rotator.core.target import KeySettings
+from rotator.structs import Frozen
 
 _AMOUNT_DECIMALS = 9
 """Decimals in OpenRouter's amounts. Any further digits are floating-point error."""
@@ -53,8 +54,7 @@ def get_key_remaining_limit(key: IssuedKey) -> float | None:
     return compute_remaining_limit(key.limit, key.limit - key.limit_remaining)
 
 
-@dataclass(frozen=True, slots=True)
-class Budget:
+class Budget(Frozen):
     """A target's limit, and what its keys have spent against it in the current period.
 
     Attributes:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from datetime import datetime
 from math import inf
 
@@ -29,10 +28,10 @@ from rotator.core.spending.thresholds import (
 )
 from rotator.core.spending.usage import Allowance
 from rotator.core.target import LimitReset
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class BudgetUsage:
+class BudgetUsage(Frozen):
     """A target's spending and remaining budget, for display.
 
     Attributes:
@@ -61,7 +60,7 @@ class BudgetUsage:
     is_exhausted: bool = False
     exemption: str = ""
     lifetime_spent: float | None = None
-    is_served_key_only: bool = field(default=False, kw_only=True)
+    is_served_key_only: bool = False
 
     @property
     def spent_fraction(self) -> float:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 from datetime import datetime
 
 from rotator.core.formatting import format_limit
@@ -41,10 +40,10 @@ from rotator.core.monitoring.alerts import AlertSet
 from rotator.core.reasons import Reason
 from rotator.core.spending.workspace_budgets import WorkspaceBudget, WorkspaceSpending
 from rotator.core.target import Target
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class ApplicationSpending:
+class ApplicationSpending(Frozen):
     """An application's ledger, with its served key and its old keys as of `listed_at`."""
 
     target: Target
@@ -151,11 +150,11 @@ def report_guardrail_budget(
     ends_at = get_limit_period_end(budget.reset, now)
     stop = Stop(Reason.BUDGET_SPENT, budget.amount, budget.reset, ends_at, name)
     problem = AccountProblem(
-        ProblemKind.BUDGET_SPENT if is_outage else ProblemKind.EXEMPT_BUDGET_SPENT,
-        f"has spent its {name} of {format_limit(budget.amount, budget.reset)}, so "
+        kind=ProblemKind.BUDGET_SPENT if is_outage else ProblemKind.EXEMPT_BUDGET_SPENT,
+        summary=f"has spent its {name} of {format_limit(budget.amount, budget.reset)}, so "
         f"OpenRouter rejects its requests {stop.until}",
-        advice,
-        AlertId(subject, _name_alert(budget, now), now) if is_outage else None,
+        advice=advice,
+        alert=AlertId(subject, _name_alert(budget, now), now) if is_outage else None,
         target=target.name,
         stop=stop,
         stopped_targets=frozenset({target.name}),

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from datetime import date
 from itertools import takewhile
 
 from rotator.core.spending.activity import ActivityReport
+from rotator.structs import Frozen
 
 _MIN_BASELINE_DAYS = 7
 """A whole week, so that neither a Monday nor a weekly job looks like a surge."""
@@ -18,8 +18,7 @@ _MIN_SHARE_OF_DAY = 0.05
 """In a large account, some minor model jumps in every month."""
 
 
-@dataclass(frozen=True, slots=True)
-class Surge:
+class Surge(Frozen):
     """Consecutive days on which a model cost over twice as much as on any earlier day.
 
     Attributes:

@@ -10,7 +10,7 @@ rotator disables no key for it. The keys share a periodic one too (`console_limi
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import replace
+from copy import replace
 from datetime import datetime
 from math import fsum
 

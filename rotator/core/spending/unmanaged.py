@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 from datetime import datetime
 
 from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason, get_limit_period_end
 from rotator.core.keys.owner import classify_key
 from rotator.core.spending.budget import count_against_limit
 from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET, Allowance, UsageSnapshot
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class UnmanagedKey:
+class UnmanagedKey(Frozen):
     """A listed key that belongs to no configured target.
 
     Attributes:

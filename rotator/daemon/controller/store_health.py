@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 
 from rotator.adapters.logs import tag_reason
 from rotator.core.formatting import capitalize_first, format_age

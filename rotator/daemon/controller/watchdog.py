@@ -9,18 +9,18 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from copy import replace
 from typing import Any, cast
 
 from rotator.errors import ServiceError
 from rotator.ports import Clock
+from rotator.structs import Frozen
 
 MAX_SECONDS_BETWEEN_CALLS = 300.0
 """How long a worker may go without a call. This includes waiting for the rate limiter."""
 
 
-@dataclass(frozen=True, slots=True)
-class ThreadActivity:
+class ThreadActivity(Frozen):
     """What one thread is doing.
 
     Attributes:

@@ -7,12 +7,12 @@ import itertools
 import logging
 import threading
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
 
 from rotator.core.target import Target
 from rotator.daemon.controller.watchdog import ActivityTracker
+from rotator.structs import Frozen
 
 _log = logging.getLogger("rotator.daemon.workers")
 
@@ -29,20 +29,20 @@ class TaskPriority(IntEnum):
     ROUTINE = 3
 
 
-@dataclass(order=True, slots=True)
-class _Task:
+class _Task(Frozen, order=True):
     """Queued work for the target `name`. The smallest task runs first.
 
     Attributes:
-        sequence: keeps otherwise equal tasks in the order of submission.
+        sequence: keeps otherwise equal tasks in the order of submission. It is unique, so the
+            fields after it are never compared.
     """
 
     priority: TaskPriority
     due: float
     sequence: int
-    name: str = field(compare=False)
-    work: Callable[[], None] = field(compare=False)
-    on_done: Callable[[], object] = field(compare=False)
+    name: str
+    work: Callable[[], None]
+    on_done: Callable[[], object]
 
 
 class WorkerPool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.ledger import edits

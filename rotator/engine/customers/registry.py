@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 from rotator.core.customers.group import Group, groups_sharing_field

@@ -7,7 +7,7 @@ marks the record. So the rule either finds the key disabled, or loses its next c
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from datetime import datetime
 
 from rotator.core.keys.model import IssuedKey

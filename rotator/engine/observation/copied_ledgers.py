@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from copy import replace
 from typing import Any
 
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
 from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.engine.context import ledger_document_name
 from rotator.ports import LedgerRecord, LedgerStore, WrittenVersion
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class CopiedLedgerStore:
+class CopiedLedgerStore(Frozen):
     """A `LedgerStore` that hides the original installation's state from its copy.
 
     Until the copy has written a ledger, reads return only what `Ledger.fork_for_copy` keeps: the

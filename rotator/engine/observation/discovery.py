@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 from itertools import islice
 
 from rotator.core.customers.group import CUSTOMER_PLACEHOLDER

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from copy import replace
 from datetime import datetime
 
 from rotator.core.keys.installation import derive_copy_id
@@ -13,13 +13,13 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.model.snapshot import Snapshot, TargetListing
 from rotator.engine.context import Context
 from rotator.errors import RejectedError, ServiceError, UnauthorizedError
+from rotator.structs import Frozen, field
 
 _UNKNOWN_WORKSPACE_STATUSES = frozenset({400, 403, 404})
 """HTTP statuses for a workspace that does not exist, or that the management key cannot see."""
 
 
-@dataclass(frozen=True, slots=True)
-class AccountListing:
+class AccountListing(Frozen):
     """All keys in some workspaces of the account.
 
     Attributes:

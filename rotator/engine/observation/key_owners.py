@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from fnmatch import fnmatchcase
 
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.keys.model import find_invalid_reason
 from rotator.core.ledger.model import Ledger

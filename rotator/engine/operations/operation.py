@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from datetime import timedelta
 
 from rotator.core.formatting import format_age
@@ -12,12 +11,12 @@ from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.storage.audit import audit_command
 from rotator.errors import RotatorError
+from rotator.structs import Frozen
 
 _STOP_CHECK_SECONDS = 0.2
 
 
-@dataclass(frozen=True, slots=True)
-class Operation:
+class Operation(Frozen):
     """One operator's request for one target. Create it with `Operation.start`.
 
     Attributes:

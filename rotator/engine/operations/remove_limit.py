@@ -6,7 +6,7 @@ passes that limit on to the next key.
 
 from __future__ import annotations
 
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.formatting import format_names
 from rotator.core.keys.marker import GONE_INSTALLATION_ADVICE

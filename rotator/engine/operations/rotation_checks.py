@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.formatting import format_limit, format_names
 from rotator.core.ledger.model import Ledger

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.keys.leak_response import CONSOLE_KEYS_URL, MANUAL_DELETE_ADVICE
 from rotator.core.ledger import edits

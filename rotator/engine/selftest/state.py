@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from functools import partial
 
 from rotator.core.keys.attachments import AttachmentKind
@@ -11,14 +10,14 @@ from rotator.engine.selftest.calls import InconclusiveError, ProbeCallRunner
 from rotator.engine.selftest.probe import JsonObject, Probe, ProbeResponse
 from rotator.engine.selftest.throwaway import ThrowawayKey, ThrowawayKeys
 from rotator.secret import Secret
+from rotator.structs import Mutable, field
 
 
 class NotApplicableError(Exception):
     """A check lacks a precondition, which another run with the same options would lack too."""
 
 
-@dataclass(slots=True)
-class SelftestRun:
+class SelftestRun(Mutable):
     """The ports of a run, and what earlier checks found for later ones.
 
     Attributes:

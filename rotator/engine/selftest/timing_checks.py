@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from http import HTTPStatus
 from math import inf
 
@@ -20,6 +19,7 @@ from rotator.engine.selftest.throwaway import (
     ThrowawayKey,
     is_delete_confirmed,
 )
+from rotator.structs import Frozen
 
 _ENABLE_SECONDS = 10.0
 """Seconds that an enable may take, unless OpenRouter needs more for a disable."""
@@ -42,8 +42,7 @@ _FREE_REQUEST_TOKENS = 16
 """According to OpenRouter's SDK, some providers reject a lower `max_tokens`."""
 
 
-@dataclass(frozen=True, slots=True)
-class _PropagatingChange:
+class _PropagatingChange(Frozen):
     """A change that ``GET /key`` should soon reflect.
 
     Attributes:

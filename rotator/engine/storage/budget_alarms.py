@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import asdict
 from datetime import datetime
 from typing import Any
 
@@ -13,6 +12,7 @@ from rotator.engine.context import Context, log
 from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
 from rotator.errors import AuditUnavailableError, ServiceError
+from rotator.structs import asdict
 
 
 def _decode_alarm(entry: Mapping[str, Any]) -> BudgetAlarm:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, NamedTuple, get_type_hints
 
 from rotator.core.spending.threshold_events import ThresholdRecord
@@ -12,6 +11,7 @@ from rotator.core.target import ThresholdHook
 from rotator.engine.context import Context
 from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
 from rotator.engine.storage.usage_reports import spend_document_name
+from rotator.structs import Frozen
 
 _DOCUMENT = spend_document_name("thresholds")
 _HOOK_RETENTION_SECONDS = 31 * 86400
@@ -31,8 +31,7 @@ class HookState(NamedTuple):
     last_failed_at: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class StoredThresholds:
+class StoredThresholds(Frozen):
     """One version of the document, by hook id and then by target, and the store's time of the read."""
 
     hooks: Mapping[str, HookState]

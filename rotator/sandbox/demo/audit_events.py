@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Any
+
+from rotator.structs import Frozen
 
 DAEMON_TARGET = "daemon"
 """The target name that is shown for an event that concerns the whole process."""
@@ -35,8 +36,7 @@ _REASON_NOTES = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class DemoEvent:
+class DemoEvent(Frozen):
     """One line of the demo's event list.
 
     Attributes:

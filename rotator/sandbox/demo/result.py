@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,10 +16,10 @@ from rotator.sandbox.demo.audit_events import SHORT_HASH_LENGTH, AuditFollower
 from rotator.sandbox.demo.targets import TARGET_NAMES, served_hash
 from rotator.sandbox.server import Sandbox
 from rotator.sandbox.vault import VaultError
+from rotator.structs import Frozen, asdict
 
 
-@dataclass(frozen=True, slots=True)
-class TargetCounts:
+class TargetCounts(Frozen):
     """The rotations, old keys and application requests of one target."""
 
     name: str
@@ -30,8 +30,7 @@ class TargetCounts:
     failed: int
 
 
-@dataclass(frozen=True, slots=True)
-class DemoResult:
+class DemoResult(Frozen):
     """The outcome of the demo. No problems means success.
 
     Attributes:

@@ -7,7 +7,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, redirect_stdout
-from dataclasses import dataclass, replace
+from copy import replace
 from datetime import UTC, datetime
 from io import StringIO
 from pathlib import Path
@@ -41,6 +41,7 @@ from rotator.sandbox.demo.targets import (
 )
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
+from rotator.structs import Frozen
 
 _TICK_SECONDS = 0.1
 _MIN_SECONDS_FOR_CRASH = 15
@@ -48,8 +49,7 @@ _MAX_HOLD_SECONDS = 0.5
 """How long the crash waits for other rotations to end. This is below the daemon's request timeout."""
 
 
-@dataclass(frozen=True, slots=True)
-class Program:
+class Program(Frozen):
     """The program that the demo drives.
 
     Attributes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from collections import deque
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime
 from typing import Any, Self
 

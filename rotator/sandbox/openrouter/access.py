@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from rotator.sandbox.openrouter.errors import ApiError
 from rotator.sandbox.openrouter.keys import KeyEndpoints
@@ -17,8 +18,7 @@ NO_ACCOUNT_SCOPE = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Requirement:
+class Requirement(Struct, frozen=True):
     """What a route needs of a management key."""
 
     resource: Resource

@@ -6,11 +6,10 @@ With the defaults, every assumption holds. Each switch makes one assumption fals
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from msgspec import Struct
 
 
-@dataclass(slots=True)
-class Deviations:
+class Deviations(Struct, kw_only=True):
     """Ways in which the real provider might differ from what rotator assumes.
 
     Each comment states an assumption, and the switches below the comment violate it.
@@ -77,7 +76,7 @@ class Deviations:
     """A disabled or deleted key is accepted for this much longer than the response says."""
     propagation_seconds_missing: bool = False
     """Responses omit the field, as all live responses published before the SDK had it."""
-    revoked_key_lookup_lag_seconds: float = field(default=0, kw_only=True)
+    revoked_key_lookup_lag_seconds: float = 0
     """Only `GET /key` accepts a disabled or deleted key for this long.
 
     In one report, completions failed immediately, but `GET /key` accepted a deleted key for between
@@ -105,7 +104,7 @@ class Deviations:
     """A workspace-scoped management key gets 404 instead of 403 for a key of another workspace."""
 
     # `GET /activity` returns 404 for a deleted key, as it does for a hash that never existed.
-    deleted_key_activity_empty: bool = field(default=False, kw_only=True)
+    deleted_key_activity_empty: bool = False
     """The response has no rows, like that for an idle key."""
 
     # A key's hash is the SHA-256 of its plaintext.
@@ -144,7 +143,7 @@ class Deviations:
 
     # Spending and a raised limit take effect immediately. On the real service, they were measured
     # to take 30 to 40 and about 25 seconds (chetto1983/Aura, 02-OPENROUTER-API.md, 2026-09-08).
-    spending_lag_seconds: float = field(default=0, kw_only=True)
+    spending_lag_seconds: float = 0
     """A request's cost counts toward usage, limits and credits only after this delay."""
-    raised_limit_lag_seconds: float = field(default=0, kw_only=True)
+    raised_limit_lag_seconds: float = 0
     """A key shows its raised or removed limit, but the previous limit is enforced for this long."""

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from datetime import date, datetime
 from enum import StrEnum
 from typing import Any, Literal
+
+from msgspec import Struct, field
 
 from rotator.sandbox.openrouter.windows import Reset, render_time, window_end, window_start
 
@@ -52,8 +53,7 @@ def key_hash(plaintext: str) -> str:
     return hashlib.sha256(plaintext.encode()).hexdigest()
 
 
-@dataclass(frozen=True, slots=True)
-class Budget:
+class Budget(Struct, frozen=True):
     """A spending cap for a key, for the keys of a member, or for a workspace."""
 
     scope: BudgetScope
@@ -81,8 +81,7 @@ class Budget:
         }
 
 
-@dataclass(slots=True)
-class Policy:
+class Policy(Struct):
     """A guardrail policy of one workspace, with its assignments to keys."""
 
     id: str
@@ -96,8 +95,7 @@ class Policy:
     opted_out: set[str] = field(default_factory=set)
 
 
-@dataclass(frozen=True, slots=True)
-class RequestCounts:
+class RequestCounts(Struct, frozen=True):
     """A number of requests, and the tokens of all of them."""
 
     requests: int = 0
@@ -115,8 +113,7 @@ class RequestCounts:
 ONE_REQUEST = RequestCounts(1, 1, 1)
 
 
-@dataclass(frozen=True, slots=True)
-class ModelUsage:
+class ModelUsage(Struct, frozen=True):
     """The requests to one model, and their cost in credits (`usd`) and through BYOK."""
 
     usd: float = 0.0
@@ -127,8 +124,7 @@ class ModelUsage:
         return ModelUsage(self.usd + other.usd, self.byok + other.byok, self.counts + other.counts)
 
 
-@dataclass(frozen=True, slots=True)
-class _LaggingCharge:
+class _LaggingCharge(Struct, frozen=True):
     """The cost of a request on the UTC day `day`, which the account shows from `shown_at` on."""
 
     day: datetime
@@ -137,8 +133,7 @@ class _LaggingCharge:
     byok: float
 
 
-@dataclass(slots=True)
-class Key:
+class Key(Struct):
     """A stored key. The account keeps only the hash, never the plaintext."""
 
     hash: str
@@ -169,14 +164,14 @@ class Key:
     unknown_settings: dict[str, Any] = field(default_factory=dict)
     spent: dict[datetime, tuple[float, float]] = field(default_factory=dict)
     """The USD spent on each UTC day, as a pair: OpenRouter credits, and BYOK spending."""
-    model_usage: dict[tuple[date, str], ModelUsage] = field(default_factory=dict, kw_only=True)
+    model_usage: dict[tuple[date, str], ModelUsage] = field(default_factory=dict)
     """The same spending, by UTC day and model."""
-    lagging_charges: list[_LaggingCharge] = field(default_factory=list, kw_only=True)
+    lagging_charges: list[_LaggingCharge] = field(default_factory=list)
     """Spending that counts only after a delay, and is therefore not in `spent`."""
-    previous_limit: float | None = field(default=None, kw_only=True)
-    previous_limit_until: datetime | None = field(default=None, kw_only=True)
+    previous_limit: float | None = None
+    previous_limit_until: datetime | None = None
     """The time until which `previous_limit` is still enforced, if it is the lower limit."""
-    lookup_accepted_until: datetime | None = field(default=None, kw_only=True)
+    lookup_accepted_until: datetime | None = None
     """The time until which `GET /key` alone still accepts the key after a disable or delete."""
 
     def expired(self, now: datetime) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 
 from rotator.config import Config
@@ -18,14 +17,14 @@ from rotator.services.account.keys import KeyListEntry, list_keys_with_owners
 from rotator.services.common.clock import current_time
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import InvalidRequestError
+from rotator.structs import Frozen
 from rotator.wiring.mode import Mode
 
 MAX_PERIOD = timedelta(days=3660)
 """How far back a period can begin, because each month costs a request to the store."""
 
 
-@dataclass(frozen=True, slots=True)
-class ComplianceCheck:
+class ComplianceCheck(Frozen):
     """A period's report, with what identifies its origin.
 
     Attributes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing
-from dataclasses import dataclass, replace
+from copy import replace
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter.keys import is_key_hash
@@ -17,12 +17,12 @@ from rotator.engine.selftest.run import SelftestObserver, run_selftest
 from rotator.engine.selftest.throwaway import MAX_LIMIT_DOLLARS, name_prefix
 from rotator.services.common.errors import CancelledError
 from rotator.services.common.standalone import StandaloneAccess
+from rotator.structs import Frozen
 from rotator.wiring import new_id
 from rotator.wiring.standalone import load_openrouter_access
 
 
-@dataclass(frozen=True, slots=True)
-class SelftestRequest:
+class SelftestRequest(Frozen):
     """The scope of a self-test.
 
     Attributes:
@@ -34,8 +34,7 @@ class SelftestRequest:
     options: SelftestOptions
 
 
-@dataclass(frozen=True, slots=True)
-class SelftestPreview:
+class SelftestPreview(Frozen):
     """The changes that the self-test will make in the account, for the operator to confirm.
 
     Attributes:
@@ -50,8 +49,7 @@ class SelftestPreview:
     max_writes: int
 
 
-@dataclass(frozen=True, slots=True)
-class SelftestResult:
+class SelftestResult(Frozen):
     """The report of a self-test, and the address of the API that it tested."""
 
     report: SelftestReport

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from rotator.config import Config
 from rotator.core.target import parse_customer_ref
 from rotator.errors import RotatorError
 from rotator.services.common.connection import Caller
 from rotator.services.customers.names import find_customers
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class TargetAdvice:
+class TargetAdvice(Frozen):
     """What to run instead of one command. In each text, ``{target}`` stands for the name."""
 
     for_target: str

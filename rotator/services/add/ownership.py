@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from datetime import datetime
 
 from rotator.core.formatting import format_names, short_hash
@@ -17,6 +16,7 @@ from rotator.services.add.key_files import KeyFile, find_same_file
 from rotator.services.add.model import KeyMatch
 from rotator.services.add.state import StoredTarget, StoreState
 from rotator.services.common.errors import ChangeRefusedError
+from rotator.structs import Frozen, Mutable, field
 
 _MAX_REPORTED_KEYS = 10
 
@@ -24,8 +24,7 @@ _OwnedMatches = list[tuple[StoredTarget, KeyMatch]]
 _SkippedMatches = list[tuple[KeyMatch, Problem]]
 
 
-@dataclass(frozen=True, slots=True)
-class Inventory:
+class Inventory(Frozen):
     """The keys of the account, and their owners.
 
     Attributes:
@@ -95,8 +94,7 @@ class Inventory:
         return None
 
 
-@dataclass(slots=True)
-class KeyAssignments:
+class KeyAssignments(Mutable):
     """The keys in the files, by their owner.
 
     Attributes:

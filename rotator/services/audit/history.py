@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import islice
 from pathlib import Path
@@ -27,6 +26,7 @@ from rotator.services.common.selection import (
     resolve_targets,
     validate_target_names,
 )
+from rotator.structs import Frozen
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
@@ -42,16 +42,14 @@ _MAX_RECENT_BYTES = 8 * 1024 * 1024
 """Roughly the amount of the audit trail that can be read in a tenth of a second."""
 
 
-@dataclass(frozen=True, slots=True)
-class HistoryRequest:
+class HistoryRequest(Frozen):
     """The targets whose history to read (all if `names` is empty), and the start of the period."""
 
     names: Collection[str]
     since: datetime
 
 
-@dataclass(frozen=True, slots=True)
-class HistoryGap:
+class HistoryGap(Frozen):
     """Why the audit trail does not cover the whole period, and whether the ledgers fill the gap.
 
     Attributes:
@@ -69,8 +67,7 @@ class HistoryGap:
     filled_from_ledgers: bool
 
 
-@dataclass(frozen=True, slots=True)
-class HistoryResult:
+class HistoryResult(Frozen):
     """The history of the requested targets, and what may be missing from it.
 
     Attributes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from copy import replace
 from datetime import datetime
 from functools import partial
 
@@ -22,10 +22,10 @@ from rotator.engine.observation.ledgers import read_ledger
 from rotator.engine.spend_monitor import read_credit
 from rotator.errors import ServiceError
 from rotator.services.common.connection import map_in_threads
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class ObservedSpending:
+class ObservedSpending(Frozen):
     """What a command has read anyway.
 
     Attributes:

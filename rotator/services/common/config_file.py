@@ -7,7 +7,6 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.config import Config, parse, toml_edit
@@ -17,6 +16,7 @@ from rotator.config.toml_difference import Step, list_edit_steps
 from rotator.errors import ConfigurationError, Problem
 from rotator.regular_files import read_regular_file, write_atomically
 from rotator.services.common.errors import ChangeRefusedError
+from rotator.structs import Frozen
 
 _BYTE_ORDER_MARK = "\ufeff"
 
@@ -37,8 +37,7 @@ def read_config(file: Path) -> tuple[Config, str] | None:
     return parse(content, file), content.decode("utf-8-sig")
 
 
-@dataclass(frozen=True, slots=True)
-class ManualEdit:
+class ManualEdit(Frozen):
     """An edit that the operator must make, because this user cannot replace the configuration.
 
     Attributes:

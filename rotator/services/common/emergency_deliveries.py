@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.model.outcome import Outcome
 from rotator.core.target import Target

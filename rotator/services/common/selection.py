@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.config import Config
@@ -14,6 +13,7 @@ from rotator.core.formatting import format_suggestion
 from rotator.core.target import Target, parse_customer_ref
 from rotator.engine.customers.customer_list import CustomerList
 from rotator.services.common.errors import InvalidRequestError
+from rotator.structs import Frozen
 from rotator.wiring import Runtime
 
 UNLOADED_GROUP = (
@@ -116,8 +116,7 @@ def _suggest_add_command(customer_list: CustomerList, customer: str) -> str:
     return ""
 
 
-@dataclass(frozen=True, slots=True)
-class UnservedCustomers:
+class UnservedCustomers(Frozen):
     """The customers who may be in a customer list, but have no target.
 
     Attributes:

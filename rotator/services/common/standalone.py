@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import dataclass, replace
+from copy import replace
 from pathlib import Path
 
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.config import Config, SecretSource
 from rotator.secret import Secret
+from rotator.structs import Frozen
 from rotator.wiring.standalone import build_standalone_settings, create_standalone_issuer
 
 
-@dataclass(frozen=True, slots=True)
-class NetworkOptions:
+class NetworkOptions(Frozen):
     """The proxy and the certificate authorities that the command line gives for OpenRouter.
 
     Attributes:
@@ -39,8 +39,7 @@ class NetworkOptions:
 NO_NETWORK_OPTIONS = NetworkOptions()
 
 
-@dataclass(frozen=True, slots=True)
-class StandaloneAccess:
+class StandaloneAccess(Frozen):
     """Takes the place of a configuration in the services that can work without one.
 
     Attributes:

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.errors import RotatorError
 from rotator.regular_files import write_atomically
 from rotator.resources import find_shipped_file
+from rotator.structs import Frozen
 
 _PUBLIC_FILE = 0o644
 _PUBLIC_EXECUTABLE = 0o755
 
 
-@dataclass(frozen=True, slots=True)
-class GeneratedFile:
+class GeneratedFile(Frozen):
     """A file without secrets. `name` is relative to the output directory."""
 
     name: str

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
 from rotator.config import Config
+from rotator.structs import Frozen
 
 STATE_DIRECTORY = Path("/var/lib/rotator")
 LOGS_DIRECTORY = Path("/var/log/rotator")
@@ -37,8 +37,7 @@ class _Use(Enum):
     """A certificate, or its private key."""
 
 
-@dataclass(frozen=True, slots=True)
-class _HostPath:
+class _HostPath(Frozen):
     setting: str
     path: Path
     use: _Use

@@ -7,7 +7,6 @@ import shlex
 import stat
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import rotator
@@ -21,6 +20,7 @@ from rotator.services.generate.host_paths import (
     find_hidden_directory,
 )
 from rotator.services.generate.references import find_secret_references, format_setting
+from rotator.structs import Frozen
 
 UNITS = ("rotator.service", "rotator-rotate@.service", "rotator-once.service", "rotator-once.timer")
 
@@ -33,8 +33,7 @@ _PLAIN_PATH = re.compile(r"[\w/.+@-]+")
 _CREDENTIAL_LINES = re.compile(r"^(.*LoadCredentialEncrypted=)\S+(.*\n)(?:\1.*\n)*", re.MULTILINE)
 
 
-@dataclass(frozen=True, slots=True)
-class ServiceSettings:
+class ServiceSettings(Frozen):
     """What the units and the wrapper need to know about an installation.
 
     Attributes:

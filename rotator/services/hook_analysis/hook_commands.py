@@ -9,13 +9,13 @@ import os
 import re
 import shlex
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from itertools import dropwhile, pairwise
 from pathlib import Path
 from shutil import which
 
 from rotator.adapters.hooks.command import INHERITED_ENV_VARS, describe_missing_program
 from rotator.services.common.root_files import find_modifiable_part
+from rotator.structs import Frozen
 
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh"})
 _SHELL_WORDS = frozenset(
@@ -45,8 +45,7 @@ _PROJECT_FILES = {
 """The files in its working directory from which a program takes the commands that it runs."""
 
 
-@dataclass(frozen=True, slots=True)
-class SimpleCommand:
+class SimpleCommand(Frozen):
     """One program of a hook with its arguments, without assignments and wrappers such as `nohup`.
 
     Attributes:

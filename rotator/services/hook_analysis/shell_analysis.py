@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from enum import Flag, auto
 from itertools import dropwhile, pairwise
+
+from rotator.structs import Frozen
 
 _BLANKS = r"(?:[ \t]|\\\n)+|#[^\n]*"
 _WORD_END = r"(?![^\s;&|()<>])"
@@ -47,8 +48,7 @@ class InputUse(Flag):
     READS_AFTER_DRAIN = auto()
 
 
-@dataclass(frozen=True, slots=True)
-class ShellAnalysis:
+class ShellAnalysis(Frozen):
     """What a shell command does.
 
     Attributes:

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from copy import replace
 from pathlib import Path
 
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
@@ -51,6 +51,7 @@ from rotator.services.setup.store import (
     open_store,
     write_secrets,
 )
+from rotator.structs import Frozen, Mutable, field
 from rotator.wiring.source_files import digest_assigned_keys, parse_variables, read_source_file
 
 _FIRST_TARGET_PATH = "secret/app"
@@ -71,8 +72,7 @@ class OnlySkippedKeysError(InvalidRequestError):
         self.files = tuple(files)
 
 
-@dataclass(frozen=True, slots=True)
-class ImportRequest:
+class ImportRequest(Frozen):
     """What to import, and where to write. All paths are absolute.
 
     Attributes:
@@ -86,8 +86,7 @@ class ImportRequest:
     texts: Mapping[Path, Secret]
 
 
-@dataclass(frozen=True, slots=True)
-class Switchover:
+class Switchover(Frozen):
     """How one application moves to a file of the store.
 
     Attributes:
@@ -101,8 +100,7 @@ class Switchover:
     file: Path
 
 
-@dataclass(frozen=True, slots=True)
-class ImportResult:
+class ImportResult(Frozen):
     """The targets and groups of the new configuration, and what applications must change.
 
     Attributes:
@@ -118,8 +116,7 @@ class ImportResult:
     needs_adoption: bool = False
 
 
-@dataclass(slots=True)
-class _ImportPlan:
+class _ImportPlan(Mutable):
     """The store as it will be after the import.
 
     Attributes:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.config.generator import DEFAULT_FIELD
@@ -17,13 +16,13 @@ from rotator.secret import Secret
 from rotator.services.common.account_keys import NOT_IN_ACCOUNT, describe_unlisted_key
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.common.standalone import StandaloneAccess
+from rotator.structs import Frozen
 from rotator.wiring.source_files import parse_variables, read_source_file
 
 _COMMENT_START = re.compile(r"(?:^|\s)#")
 
 
-@dataclass(frozen=True, slots=True)
-class KeyAssignment:
+class KeyAssignment(Frozen):
     """A variable in a file whose value is one of the account's keys."""
 
     file: Path
@@ -32,8 +31,7 @@ class KeyAssignment:
     key_hash: str
 
 
-@dataclass(frozen=True, slots=True)
-class SkippedKey:
+class SkippedKey(Frozen):
     """A key that is not imported, but that ``rotator add`` can manage in its file."""
 
     file: Path

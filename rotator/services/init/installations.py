@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from copy import replace
 
 from rotator.adapters.vault import VaultClient, VaultLedgerStore
 from rotator.config import Config
@@ -26,11 +26,11 @@ from rotator.errors import RejectedError
 from rotator.ports import LedgerStore
 from rotator.services.common.clock import current_time
 from rotator.services.init.access import InitAccess
+from rotator.structs import Frozen
 from rotator.wiring.state_path import choose_vault_instance, resolve_instance_name
 
 
-@dataclass(frozen=True, slots=True)
-class KnownInstallation:
+class KnownInstallation(Frozen):
     """An existing installation in this Vault.
 
     Attributes:
@@ -56,8 +56,7 @@ class KnownInstallation:
         return secret in self.secrets or not self.secrets.isdisjoint(templates)
 
 
-@dataclass(frozen=True, slots=True)
-class KnownInstallations:
+class KnownInstallations(Frozen):
     """The installations from which a new one must differ.
 
     Attributes:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from bisect import bisect_left
 from collections.abc import Collection
-from dataclasses import dataclass
 
 from rotator.core.formatting import short_hash
 from rotator.secret import API_KEY_PATTERN, LENIENT_API_KEY_PATTERN, Secret
@@ -15,6 +14,7 @@ from rotator.services.leak_response.decoding import (
     detect_compression,
     normalize_text,
 )
+from rotator.structs import Frozen
 
 MAX_KEYS = 20_000
 """Each key costs several requests to OpenRouter."""
@@ -52,8 +52,7 @@ _SUFFIX_SHOWN_ABOVE_LENGTH = 60
 """A label shows the key's suffix only if the key is so long that 16 characters reveal little."""
 
 
-@dataclass(frozen=True, slots=True)
-class KeyCandidate:
+class KeyCandidate(Frozen):
     """A key that is reported as leaked.
 
     Attributes:
@@ -76,8 +75,7 @@ class KeyCandidate:
         return f"{text[:12]}...{text[-4:] if len(text) > _SUFFIX_SHOWN_ABOVE_LENGTH else ''}"
 
 
-@dataclass(frozen=True, slots=True)
-class MaskedKey:
+class MaskedKey(Frozen):
     """The beginning and the end of a key. Another mask of the same key may show more or less."""
 
     prefix: str
@@ -99,8 +97,7 @@ class MaskedKey:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class HexDigits:
+class HexDigits(Frozen):
     """64 hex digits: a key's hash, a key without its prefix, or any other checksum or secret."""
 
     digits: Secret
@@ -122,8 +119,7 @@ class HexDigits:
         return _build_key_candidate(_KEY_PREFIX + self.digits.reveal(), _TRUNCATED_KEY_ERROR)
 
 
-@dataclass(frozen=True, slots=True)
-class ShortId:
+class ShortId(Frozen):
     """The first 12 digits of a key's hash, which rotator prints as the key's id."""
 
     label: str
@@ -132,8 +128,7 @@ class ShortId:
 LeakCandidate = KeyCandidate | MaskedKey | HexDigits | ShortId
 
 
-@dataclass(frozen=True, slots=True)
-class LeakCandidates:
+class LeakCandidates(Frozen):
     """Everything in an input that may name a key.
 
     Attributes:

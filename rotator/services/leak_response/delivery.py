@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.model.outcome import Outcome
 from rotator.services.common.emergency_deliveries import EmergencyDeliveries

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.model.application_files import ObservedFile
 from rotator.core.rules.known_files import list_keys_in_file

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
@@ -46,6 +46,7 @@ from rotator.services.leak_response.candidates import (
     ShortId,
 )
 from rotator.services.leak_response.scope import LeakScope
+from rotator.structs import Frozen
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 
@@ -53,8 +54,7 @@ class UnidentifiedKeyError(Exception):
     """A candidate matches no key, or several. The message gives the cause and the next step."""
 
 
-@dataclass(frozen=True, slots=True)
-class IdentifiedKey:
+class IdentifiedKey(Frozen):
     """A leaked key, with its record at OpenRouter and its assessment.
 
     Attributes:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
 
 from rotator.config import Config
 from rotator.core.keys.leak_response import (
@@ -15,27 +14,24 @@ from rotator.core.keys.leak_response import (
 )
 from rotator.core.model.outcome import Outcome
 from rotator.services.leak_response.results import CandidateResult
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class ConfirmStop:
+class ConfirmStop(Frozen):
     """Asks whether to stop the key with this strategy."""
 
     strategy: ReplaceStrategy | RetireStrategy | DisableStrategy
 
 
-@dataclass(frozen=True, slots=True)
-class ConfirmHashLeaked:
+class ConfirmHashLeaked(Frozen):
     """Asks whether a key has leaked although the input has only its hash, as ordinary logs do."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConfirmShortId:
+class ConfirmShortId(Frozen):
     """Asks whether the key that a short id names is the leaked one. Only a person can answer."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConfirmForcedStop:
+class ConfirmForcedStop(Frozen):
     """Asks whether to stop the key directly at OpenRouter, after its target's rotation failed.
 
     Attributes:
@@ -47,8 +43,7 @@ class ConfirmForcedStop:
     deletes: bool
 
 
-@dataclass(frozen=True, slots=True)
-class ConfirmOtherInstallation:
+class ConfirmOtherInstallation(Frozen):
     """Asks whether to delete another installation's key, leaving `target` without a working key."""
 
     target: str
@@ -60,8 +55,7 @@ LeakConfirmation = (
 """Each confirmation is about the key that was last passed to `LeakCallbacks.on_identified`."""
 
 
-@dataclass(frozen=True, slots=True)
-class LeakCallbacks:
+class LeakCallbacks(Frozen):
     """Optional callbacks for a caller that shows progress or handles signals.
 
     Attributes:

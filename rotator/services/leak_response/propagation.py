@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.keys.leak_response import MANUAL_DELETE_ADVICE
 from rotator.core.keys.model import ASSUMED_PROPAGATION_SECONDS, find_invalid_reason

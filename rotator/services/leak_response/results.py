@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from rotator.core.keys.leak_response import LeakAssessment
 from rotator.core.model.outcome import Outcome
 from rotator.services.leak_response.candidates import KeyCandidate
+from rotator.structs import Frozen
 
 
 class KeyVerdict(StrEnum):
@@ -21,8 +21,7 @@ class KeyVerdict(StrEnum):
     NO_MATCH = "no_match"
 
 
-@dataclass(frozen=True, slots=True)
-class StopResult:
+class StopResult(Frozen):
     """The result of the attempt to stop one key.
 
     Attributes:
@@ -59,8 +58,7 @@ class StopResult:
         return self.stopped and not self.propagation_seconds
 
 
-@dataclass(frozen=True, slots=True)
-class KeyResult:
+class KeyResult(Frozen):
     """A candidate that was identified as a key.
 
     Attributes:
@@ -81,8 +79,7 @@ class KeyResult:
         return KeyVerdict.REJECTED if self.stop.stopped else KeyVerdict.NOT_STOPPED
 
 
-@dataclass(frozen=True, slots=True)
-class UnresolvedCandidate:
+class UnresolvedCandidate(Frozen):
     """A candidate that was not identified as a key, so nothing was changed for it.
 
     Attributes:
@@ -98,8 +95,7 @@ class UnresolvedCandidate:
 CandidateResult = KeyResult | UnresolvedCandidate
 
 
-@dataclass(frozen=True, slots=True)
-class LeakReport:
+class LeakReport(Frozen):
     """The result of a leak response.
 
     Attributes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.formatting import format_limit, format_money, format_names
 from rotator.core.keys.leak_response import (

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from rotator.config import Config, editor, toml_edit
 from rotator.services.add.settings import is_policy_shared
 from rotator.services.common.config_file import refuse_uneditable
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class ConfigRemoval:
+class ConfigRemoval(Frozen):
     """What the configuration loses with a target.
 
     Attributes:

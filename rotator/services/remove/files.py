@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import PurePath
 
@@ -19,6 +20,7 @@ from rotator.core.rules.known_files import list_keys_in_file
 from rotator.core.target import Target
 from rotator.regular_files import is_gone
 from rotator.services.common.config_file import refuse_uneditable
+from rotator.structs import Frozen
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +36,7 @@ class SharedKey:
     is_held: bool = field(compare=False)
 
 
-@dataclass(frozen=True, slots=True)
-class FileRemoval:
+class FileRemoval(Frozen):
     """What `remove` does to a target that loses a file.
 
     Attributes:

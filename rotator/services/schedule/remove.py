@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.adapters.scheduler.model import InstalledSchedule, Scheduler, SchedulerError
@@ -18,10 +17,10 @@ from rotator.services.schedule.lookup import (
     is_run_by_wrapper,
     resolve_config,
 )
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveResult:
+class RemoveResult(Frozen):
     """The outcome of a removal.
 
     Attributes:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.config import Config, parse
@@ -24,10 +23,10 @@ from rotator.services.common.config_file import (
 from rotator.services.common.errors import ChangeRefusedError
 from rotator.services.generate.references import find_secret_references, format_setting
 from rotator.services.setup.files import locate_private_file, save_private_file
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class SecretEdit:
+class SecretEdit(Frozen):
     """A secret, and the setting that will refer to it.
 
     Attributes:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.adapters.notify import find_ping_url_problem
@@ -21,13 +20,13 @@ from rotator.services.schedule.secret_files import (
     ensure_storable_url,
 )
 from rotator.services.setup.files import MANAGEMENT_KEY_FILE, locate_key_directory
+from rotator.structs import Frozen
 
 _MANAGEMENT_KEY = ("openrouter", "management_key")
 _PING = ("notify", "ping")
 
 
-@dataclass(frozen=True, slots=True)
-class KeyMove:
+class KeyMove(Frozen):
     """The move of the management key from an environment variable to a private file.
 
     Attributes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from copy import replace
 from pathlib import Path
 
 from rotator.adapters.openrouter import OpenRouterSettings
@@ -15,10 +15,10 @@ from rotator.secret import Secret
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.common.standalone import NO_NETWORK_OPTIONS, NetworkOptions, StandaloneAccess
 from rotator.services.setup.files import MANAGEMENT_KEY_FILE, choose_audit_path, save_private_file
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class OpenRouterAccess:
+class OpenRouterAccess(Frozen):
     """The operator's own access to OpenRouter.
 
     Attributes:

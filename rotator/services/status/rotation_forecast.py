@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
 from datetime import date, timedelta
 
 from rotator.config import Config
@@ -13,14 +12,14 @@ from rotator.core.target import AccessState
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.status.observation import observe_targets
+from rotator.structs import Frozen
 from rotator.wiring.mode import Mode
 
 WRITES_PER_ROTATION = 3
 """A rotation creates a key, disables the old one, and deletes it."""
 
 
-@dataclass(frozen=True, slots=True)
-class RotationForecast:
+class RotationForecast(Frozen):
     """The scheduled rotations within a horizon.
 
     Attributes:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from rotator.adapters.vault.kv import is_same_json
 from rotator.core.ledger.model import Ledger
 from rotator.ports import SecretVersion
 from rotator.secret import SecretFields
+from rotator.structs import Frozen
 
 
 def digest_key(fields: SecretFields | None, field: str) -> str | None:
@@ -18,8 +18,7 @@ def digest_key(fields: SecretFields | None, field: str) -> str | None:
     return None if value is None else value.extract_key().sha256()
 
 
-@dataclass(frozen=True, slots=True)
-class OldValue:
+class OldValue(Frozen):
     """An old key that `rollback` has to find in an earlier version of the secret.
 
     Attributes:
@@ -31,8 +30,7 @@ class OldValue:
     content: SecretFields
 
 
-@dataclass(frozen=True, slots=True)
-class SecretCopy:
+class SecretCopy(Frozen):
     """A secret of the old store.
 
     Attributes:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from typing import Any
@@ -38,6 +37,7 @@ from rotator.services.store_move.references import (
 )
 from rotator.services.store_move.secret_copy import SecretCopy, digest_key, plan_secret_copy
 from rotator.services.store_move.workflow import MovePlan, MoveResult, move_store
+from rotator.structs import Frozen
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 from rotator.wiring.vault_capabilities import WRITE_CAPABILITIES
@@ -86,8 +86,7 @@ def _list_differences(old: Config, new: Config) -> Iterator[str]:
             yield f"the group {group.name}"
 
 
-@dataclass(frozen=True, slots=True)
-class _Content:
+class _Content(Frozen):
     """What the old store contains.
 
     Attributes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 
 from rotator.core.keys.marker import KeyMarker, parse_marker
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
@@ -12,10 +11,10 @@ from rotator.errors import RotatorError, ServiceError
 from rotator.ports import KeyIssuer
 from rotator.services.common.account_keys import fetch_keys_by_hash, list_account_keys
 from rotator.services.common.connection import Caller
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class OldKeyEntry:
+class OldKeyEntry(Frozen):
     """A retiring key of a target.
 
     Attributes:
@@ -78,8 +77,7 @@ def _fetch_key_names(issuer: KeyIssuer, caller: Caller) -> dict[str, str]:
         return {}
 
 
-@dataclass(frozen=True, slots=True)
-class RemainingKey:
+class RemainingKey(Frozen):
     """A key that stays at OpenRouter.
 
     Attributes:

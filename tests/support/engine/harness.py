@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from rotator.core.ledger.model import FailureRecord, Ledger
@@ -120,7 +121,9 @@ class Process:
                 )
         except ProcessDeath:
             self.boot()
-            report = ReconcileReport(first, self.harness.clock.now(), None, None)
+            report = ReconcileReport(
+                target=first, finished_at=self.harness.clock.now(), plan=None, snapshot=None
+            )
         self._recheck_management_key()
         self.reports[first.name] = report
         return report

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from rotator.core.keys.model import NewKeySpec, SpendCounters, get_limit_period_end

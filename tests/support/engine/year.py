@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from datetime import date, datetime, time, timedelta
 from typing import Any
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Iterable
-from dataclasses import replace
+from copy import replace
 
 from tests.support.network.proxy import Forward, Request, Response
 

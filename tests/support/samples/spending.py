@@ -39,7 +39,7 @@ def find_anomaly(key, activity, now):
     if history is None or history.anomaly is None:
         return None
     summary = history.describe(history.anomaly, key.credits)
-    return AccountProblem(ProblemKind.UNUSUAL_SPENDING, summary, key=key)
+    return AccountProblem(kind=ProblemKind.UNUSUAL_SPENDING, summary=summary, key=key)
 
 
 def spending_state(targets=(), now=NOW):

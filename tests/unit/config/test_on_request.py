@@ -1,6 +1,6 @@
 """The built-in policy `on-request`, which a group uses unless it names another."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from tomllib import loads
 

@@ -8,7 +8,8 @@ knows what the planner can only infer: when each key was last served, and what a
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from rotator.core.keys.marker import parse_marker

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import fields
 from datetime import timedelta
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.resync import close_interrupted_intents
 from rotator.events import Event, LedgerChange, Phase
 from rotator.secret import Secret
+from rotator.structs import fields
 from tests.support.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
 from tests.support.engine.invariants import FIELD
 from tests.support.fakes.faults import Kind, nth

@@ -3,7 +3,7 @@
 import io
 import json
 import logging
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 
 import pytest

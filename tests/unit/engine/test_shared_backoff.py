@@ -1,6 +1,6 @@
 """While OpenRouter rejects every new key, one target retries on behalf of all."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -1,6 +1,6 @@
 """The delivery of threshold events: batches, reservations, retries and the stored document."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -28,7 +28,7 @@ class Backend:
         self.clock = self.harness.clock
         self.context = replace(self.harness.context, hooks=self)
         self.dispatcher = ThresholdDispatcher()
-        info = HookInfo("0123456789abcdef", HookEvent.THRESHOLD)
+        info = HookInfo(id="0123456789abcdef", on=HookEvent.THRESHOLD)
         self.hooks = (ThresholdHook(info, (80, 100), timedelta(minutes=10), bool),)
         self.spent = dict.fromkeys(names, 2.0)
         self.reset = reset

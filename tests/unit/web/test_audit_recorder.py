@@ -1,6 +1,6 @@
 """The events that the status page lists."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from rotator.core.model.request import OperatorRequest

@@ -75,7 +75,9 @@ def test_each_of_rotators_own_problems_is_in_every_view(kind):
 
 @pytest.mark.parametrize("kind", ProblemKind)
 def test_each_problem_of_the_account_is_counted_whatever_its_other_views(kind):
-    problem = AccountProblem(kind, CAUSE, key=IssuedKey("f" * 64, "notebook", disabled=False))
+    problem = AccountProblem(
+        kind=kind, summary=CAUSE, key=IssuedKey("f" * 64, "notebook", disabled=False)
+    )
     counts, page, status = view(
         monitor_reports={"sample": AccountReport((problem,) * 2)},
         account_spending=spending_state()["account_spending"],

@@ -6,7 +6,6 @@ import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from pathlib import Path
 
 import click
@@ -15,12 +14,12 @@ from rotator.cli.common.session import InterruptFlag, confirm_or_abort
 from rotator.cli.common.standalone import ask_hidden, ask_management_key
 from rotator.cli.output import echo, escape_controls, warn
 from rotator.core.formatting import pluralize
+from rotator.structs import Frozen
 
 _MIN_SECRETS_FOR_PROGRESS_BAR = 1_000
 
 
-@dataclass(frozen=True, slots=True)
-class TerminalConsole:
+class TerminalConsole(Frozen):
     """Implements `rotator.services.init.callbacks.InitConsole`.
 
     The attributes are this command's arguments, from which it builds the command that resumes it.

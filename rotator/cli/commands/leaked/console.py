@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 import click
 
@@ -31,12 +30,12 @@ from rotator.services.leak_response.results import (
     KeyVerdict,
     UnresolvedCandidate,
 )
+from rotator.structs import Mutable
 
 _ANSWERS = {"y": True, "yes": True, "n": False, "no": False}
 
 
-@dataclass(slots=True)
-class LeakConsole:
+class LeakConsole(Mutable):
     """Asks the leak response's questions and prints its results.
 
     Without a terminal, every question that no option answers is declined.

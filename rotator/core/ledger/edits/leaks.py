@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from copy import replace
 from typing import ClassVar
 
 from rotator.core.ledger.edits.base import CLEARED_GRACE_FIELDS, update_retiring_key
 from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
 from rotator.core.reasons import Reason
+from rotator.structs import Frozen
 
 
-@dataclass(frozen=True, slots=True)
-class MarkCompromised:
+class MarkCompromised(Frozen):
     """Mark the target's keys as leaked.
 
     Retiring keys become due for immediate removal, except those that are still served at a former
@@ -38,8 +38,7 @@ class MarkCompromised:
         return ledger
 
 
-@dataclass(frozen=True, slots=True)
-class MarkKeyCompromised:
+class MarkKeyCompromised(Frozen):
     """Mark one key as leaked, so that it is removed immediately, or replaced if it is served."""
 
     audit_name: ClassVar[str] = "old_key_leaked"
@@ -58,8 +57,7 @@ class MarkKeyCompromised:
         return ledger if entry is None else _mark_retiring_key_compromised(ledger, entry)
 
 
-@dataclass(frozen=True, slots=True)
-class ClearKeyCompromised:
+class ClearKeyCompromised(Frozen):
     """Clear a key's leaked flag, because an operator rolled another target back to that key."""
 
     audit_name: ClassVar[str] = "old_key_wanted"

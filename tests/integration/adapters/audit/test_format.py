@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 

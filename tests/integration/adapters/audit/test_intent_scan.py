@@ -1,6 +1,6 @@
 """The search for open intents pairs lines as text, and finds what parsing every line would find."""
 
-from dataclasses import replace
+from copy import replace
 from unittest.mock import patch
 
 import pytest

@@ -357,7 +357,7 @@ def test_concurrent_commands_keep_each_others_targets(user):
 @pytest.mark.parametrize(("has_daemon", "has_schedule"), [(True, False), (False, True)])
 def test_no_second_schedule_is_suggested(user, monkeypatch, has_daemon, has_schedule):
     now = user.stand.times()
-    last_run = LastRun(now, "host", next_at=now + LIVENESS_INTERVAL if has_daemon else None)
+    last_run = LastRun(at=now, host="host", next_at=now + LIVENESS_INTERVAL if has_daemon else None)
     monkeypatch.setattr(state, "read_last_run", lambda *_: (last_run, ""))
     monkeypatch.setattr(
         "rotator.cli.commands.add.output.find_schedules", lambda _: ["a timer"] * has_schedule
@@ -369,7 +369,7 @@ def test_no_second_schedule_is_suggested(user, monkeypatch, has_daemon, has_sche
 def test_a_daemon_that_is_overdue_may_still_be_running(user, monkeypatch):
     user.add(".env")
     at = user.stand.times() - timedelta(hours=1)
-    last_run = LastRun(at, "host", next_at=at + LIVENESS_INTERVAL)
+    last_run = LastRun(at=at, host="host", next_at=at + LIVENESS_INTERVAL)
     for module in (state, daemon_reload):
         monkeypatch.setattr(module, "read_last_run", lambda *_: (last_run, ""))
     assert "If it still runs, update its file, and reload" in user.add(".env", "--restart", "true")

@@ -61,8 +61,8 @@ def record_daemon(stand, *, reads_file=False):
     config = stand.config()
     digest = config.digest if reads_file else "of another file"
     run = LastRun(
-        now,
-        "web-1",
+        at=now,
+        host="web-1",
         next_at=now + LIVENESS_INTERVAL,
         rules_digest=config.rules,
         digests=ConfigDigests(digest, digest),

@@ -222,7 +222,9 @@ def test_an_earlier_crontab_line_is_named_and_no_schedule_is_added(embedded, mac
 def test_a_running_daemon_is_named_and_no_schedule_is_added(stand, machine) -> None:
     def record_daemon(rules: str) -> None:
         now = stand.sandbox.vault.now()
-        record = LastRun(now, "web-1", next_at=now + timedelta(minutes=5), rules_digest=rules)
+        record = LastRun(
+            at=now, host="web-1", next_at=now + timedelta(minutes=5), rules_digest=rules
+        )
         stand.sandbox.vault.write(f"rotator/{LIVENESS_DOCUMENT}", record.to_json())
 
     record_daemon(stand.config().rules)

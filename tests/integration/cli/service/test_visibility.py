@@ -31,7 +31,7 @@ def test_a_new_installation_gets_advice_that_changes_no_exit_code(embedded, mach
 @pytest.mark.slow
 def test_a_missing_or_stale_record_names_the_command(stand, machine) -> None:
     stand.call("rotate", "--all")
-    stale = LastRun(stand.sandbox.vault.now() - timedelta(days=3), "web-1")
+    stale = LastRun(at=stand.sandbox.vault.now() - timedelta(days=3), host="web-1")
     for record in ({}, stale.to_json()):
         stand.sandbox.vault.write(f"rotator/{LIVENESS_DOCUMENT}", record)
         status = stand.call("status")
@@ -40,7 +40,7 @@ def test_a_missing_or_stale_record_names_the_command(stand, machine) -> None:
 
 
 def test_with_vault_the_daemon_and_its_guides_come_first(stand, machine) -> None:
-    stale = LastRun(stand.sandbox.vault.now() - timedelta(days=3), "web-1")
+    stale = LastRun(at=stand.sandbox.vault.now() - timedelta(days=3), host="web-1")
     guides = "docs index vault-and-servers"
     for record in ({}, stale.to_json()):
         stand.sandbox.vault.write(f"rotator/{LIVENESS_DOCUMENT}", record)

@@ -70,7 +70,7 @@ def test_runs_on_a_terminal_are_not_a_schedule(rotated, monkeypatch) -> None:
 def test_status_fails_a_day_after_a_stopped_daemon_should_have_rotated_a_key(stand) -> None:
     stand.write(policy='every = "4d"\ngrace = "1d"\njitter = "0s"')
     run_after(stand, timedelta())
-    record = LastRun(stand.times(), "web-1", next_at=stand.times() + LIVENESS_INTERVAL)
+    record = LastRun(at=stand.times(), host="web-1", next_at=stand.times() + LIVENESS_INTERVAL)
     stand.sandbox.vault.write(f"rotator/{LIVENESS_DOCUMENT}", record.to_document())
     assert status_after(stand, days=4.9).exit_code == 0
     status = status_after(stand, days=0.2)

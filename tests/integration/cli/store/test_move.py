@@ -140,7 +140,7 @@ def test_a_move_refuses_while_a_daemon_runs_or_a_claim_is_open(embedded):
     edit_state(embedded, "targets/billing-api", lambda ledger: ledger | {"claim": {}})
     assert "operation on billing-api is in progress" in run(embedded, *move, code=3)
     now = datetime.now(UTC)
-    running = LastRun(now, "host", next_at=now + timedelta(minutes=5))
+    running = LastRun(at=now, host="host", next_at=now + timedelta(minutes=5))
     edit_state(embedded, LIVENESS_DOCUMENT, lambda _: running.to_json())
     assert "stop it first" in run(embedded, *move, code=3)
     assert not (embedded.folder / "new").exists()

@@ -1,7 +1,7 @@
 """`run --once` keeps a supplied Vault token valid."""
 
 import json
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 
 import pytest

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import fields, replace
+from copy import replace
 from math import inf
 from typing import Any
 
@@ -18,6 +18,7 @@ from rotator.core.keys.marker import KeyMarker, parse_marker
 from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import AccessState, KeySettings, RotationPolicy, SafetyThreshold, Target
+from rotator.structs import fields
 from tests.support.paths import ROOT
 from tests.support.samples.builders import DAY, HOUR, NOW
 from tests.support.samples.customers import FAST, GROUP, MANY, sync_in_order, targets
@@ -164,12 +165,24 @@ def test_a_limit_above_openrouters_maximum_is_invalid_unless_it_was_accepted_ear
         (KeySettings(), {"limit_reset": "daily"}, (16.12, "daily")),
         (KeySettings(), {"limit_reset": "never"}, (500, "monthly")),
         (KeySettings(limit_reset="never"), {}, (500, None)),
-        (KeySettings(50, "monthly"), {"limit_reset": "daily"}, (16.12, "daily")),
-        (KeySettings(50, "monthly"), {"limit_reset": "weekly"}, (50, "weekly")),
-        (KeySettings(50, "monthly"), {"limit": 500, "limit_reset": "daily"}, (16.12, "daily")),
-        (KeySettings(50, "monthly"), {"limit": 500, "limit_reset": "weekly"}, (100, "weekly")),
-        (KeySettings(50, "daily"), {"limit": 500}, (500, "daily")),
-        (KeySettings(50, "monthly"), {"limit": 500, "limit_reset": "never"}, (500, None)),
+        (KeySettings(limit=50, limit_reset="monthly"), {"limit_reset": "daily"}, (16.12, "daily")),
+        (KeySettings(limit=50, limit_reset="monthly"), {"limit_reset": "weekly"}, (50, "weekly")),
+        (
+            KeySettings(limit=50, limit_reset="monthly"),
+            {"limit": 500, "limit_reset": "daily"},
+            (16.12, "daily"),
+        ),
+        (
+            KeySettings(limit=50, limit_reset="monthly"),
+            {"limit": 500, "limit_reset": "weekly"},
+            (100, "weekly"),
+        ),
+        (KeySettings(limit=50, limit_reset="daily"), {"limit": 500}, (500, "daily")),
+        (
+            KeySettings(limit=50, limit_reset="monthly"),
+            {"limit": 500, "limit_reset": "never"},
+            (500, None),
+        ),
     ],
 )
 def test_max_limit_holds_for_amount_and_period_together(

@@ -12,7 +12,7 @@ from rotator.core.keys.marker import KeyMarker
 from rotator.core.keys.model import IssuedKey
 
 NOW = datetime(2026, 12, 23, tzinfo=UTC)
-OURS = Installation("a" * 16, "prod")
+OURS = Installation(id="a" * 16, instance="prod")
 
 
 def keys(*names: str, **other: object) -> dict[str, IssuedKey]:

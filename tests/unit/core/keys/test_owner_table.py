@@ -1,7 +1,7 @@
 """`classify_key` agrees with the glossary's table of who owns a key."""
 
 import re
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """The record of a revoked last key applies to that key only."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -7,7 +7,8 @@ checks each step against what actually happened, and these tests check the final
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 
 import pytest

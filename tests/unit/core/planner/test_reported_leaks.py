@@ -1,6 +1,6 @@
 """When the planner marks the key that a customer's entry reports as leaked."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

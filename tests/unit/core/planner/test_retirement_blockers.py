@@ -1,6 +1,6 @@
 """Which step of an old key each obstacle blocks, and what the operator is told."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 
@@ -32,7 +32,7 @@ IDLE = snapshot(ledger(retiring=(retiring(B),)), lookups=key_lookups(issued(A), 
 SHARED = replace(IDLE, served_by_peers={B: frozenset({"search"})})
 PEER_UNREADABLE = replace(IDLE, unreadable_peers=("search",))
 UNDELIVERED = replace(
-    with_ledger(IDLE, delivered_key=B), hooks=(HookInfo("restart", HookEvent.PUBLISHED),)
+    with_ledger(IDLE, delivered_key=B), hooks=(HookInfo(id="restart", on=HookEvent.PUBLISHED),)
 )
 
 

@@ -1,6 +1,6 @@
 """The quarantine of a key that two targets with different policies have shared."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

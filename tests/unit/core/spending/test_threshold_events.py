@@ -1,6 +1,6 @@
 """Which threshold events are due, given the spending and the last delivered event."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -12,7 +12,7 @@ from rotator.core.target import HookEvent, HookInfo, ThresholdHook
 
 AT = datetime(2027, 1, 12, 9, tzinfo=UTC)
 RESET = datetime(2027, 2, 1, tzinfo=UTC)
-HOOK = ThresholdHook(HookInfo("id", HookEvent.THRESHOLD), (100, 57, 80), timedelta(), bool)
+HOOK = ThresholdHook(HookInfo(id="id", on=HookEvent.THRESHOLD), (100, 57, 80), timedelta(), bool)
 ACME = "customers/acme"
 
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import timedelta
 
 import pytest
@@ -37,7 +38,7 @@ class RecordingHooks:
     calls: list[tuple[HookEvent, str]] = field(default_factory=list)
 
     def find(self, target: str) -> tuple[HookInfo, ...]:
-        return tuple(HookInfo(str(event), event) for event in sorted(self.on))
+        return tuple(HookInfo(id=str(event), on=event) for event in sorted(self.on))
 
     def list_other_patterns(self, target: str) -> tuple[str, ...]:
         return ()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest
@@ -62,4 +62,4 @@ def test_the_installation_outlives_every_version() -> None:
     for _ in range(20):
         harness.clock.advance(timedelta(minutes=1))
         refresh_stored_documents(harness.context, ())
-    assert read_installation(harness.context.ledgers) == Installation(INSTALLATION)
+    assert read_installation(harness.context.ledgers) == Installation(id=INSTALLATION)

@@ -1,6 +1,6 @@
 """What the recovery of an interrupted rotation tells the operator."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

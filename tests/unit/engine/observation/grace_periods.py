@@ -19,4 +19,6 @@ def status(harness):
     context, watched = harness.start_process("status").context, harness.targets[0]
     observation = observe(context, watched, may_read_values=False)
     plan = resolve_plan(context, observation)
-    return ReconcileReport(watched, harness.clock.now(), plan, observation.snapshot).status
+    return ReconcileReport(
+        target=watched, finished_at=harness.clock.now(), plan=plan, snapshot=observation.snapshot
+    ).status

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 
 import pytest
 
@@ -47,7 +47,9 @@ def test_an_id_from_the_last_write_is_found_although_its_response_was_lost() -> 
         lambda write: Kind.UNSETTLED if write == 3 else Kind.NO_EFFECT_LOST
     )
     installation = open_installation(context, CONFIG)
-    assert installation == read_installation(context.ledgers) == Installation(ID, "prod")
+    assert (
+        installation == read_installation(context.ledgers) == Installation(id=ID, instance="prod")
+    )
 
 
 @pytest.mark.parametrize("schema", [True, "1", None, 1.0])

@@ -1,6 +1,6 @@
 """A poll notices the reset of a limit that only deleted keys have spent."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime
 
 import pytest

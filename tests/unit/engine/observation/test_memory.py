@@ -2,7 +2,7 @@
 
 import gc
 import weakref
-from dataclasses import replace
+from copy import replace
 
 from rotator.core.model.request import OperatorRequest
 from rotator.engine.observation.observe import observe

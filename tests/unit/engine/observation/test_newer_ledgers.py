@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -6,7 +6,7 @@ The fake clock counts both the latency of calls and the time that the command wa
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from io import BytesIO
 from pathlib import Path

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest
@@ -721,6 +721,10 @@ def test_a_hash_prefix_must_match_exactly_one_key() -> None:
 def test_a_report_without_a_plan_says_that_nothing_was_observed() -> None:
     harness = EngineHarness()
     assert (
-        describe_blocker(ReconcileReport(harness.targets[0], harness.clock.now(), None, None))
+        describe_blocker(
+            ReconcileReport(
+                target=harness.targets[0], finished_at=harness.clock.now(), plan=None, snapshot=None
+            )
+        )
         == "the target's state could not be read"
     )

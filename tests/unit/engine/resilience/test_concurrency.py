@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import partial
 
@@ -397,7 +397,7 @@ def test_the_loser_of_a_race_for_the_installation_uses_the_winners_id() -> None:
     )
     harness.checker.before_call = lambda *_: None  # type: ignore[method-assign]
     ours = open_installation(replace(harness.context, new_id=lambda: "a" * 16), WANTED)
-    assert installations == [ours] == [Installation("b" * 16, "test")]
+    assert installations == [ours] == [Installation(id="b" * 16, instance="test")]
 
 
 def test_a_leaked_key_is_disabled_even_if_an_ordinary_rotation_wins_the_race() -> None:

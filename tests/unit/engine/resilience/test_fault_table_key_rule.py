@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from math import inf
 

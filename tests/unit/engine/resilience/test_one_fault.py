@@ -6,7 +6,7 @@ exact outcome of the most significant cases.
 
 from __future__ import annotations
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest
