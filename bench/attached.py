@@ -3,8 +3,6 @@
 python -m bench.attached
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -5,8 +5,6 @@ python -m bench.audit_trail [--days 365] [--runs 9] [--release VERSION]
 Exits with 1 if the long audit trail more than doubles the CPU time.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -3,8 +3,6 @@
 The parameters are read as JSON from standard input.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -6,8 +6,6 @@ During the round of rotations, some customers call OpenRouter with their served 
 killed at random, and new customers sign up.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -3,8 +3,6 @@
 python -m bench.daemon
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

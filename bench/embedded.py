@@ -4,8 +4,6 @@ python -m bench.embedded rotations [--targets 400] [--runs 5] [--raft]
 python -m bench.embedded memory [--customers 10000] [--copies [--release VERSION]]
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import subprocess

@@ -4,8 +4,6 @@ rotator creates only the first customer. The others get a copy of that customer'
 secret and file, each with its own key in the simulated account.
 """
 
-from __future__ import annotations
-
 import compileall
 import sqlite3
 import subprocess

@@ -5,8 +5,6 @@ python -m bench.one_target [COMMAND ...] [--runs 5] [--customers 10000]
 Exits with 1 if a command has no effect, or if its ratio is above its limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

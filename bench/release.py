@@ -5,8 +5,6 @@ python -m bench.release [--only startup|daemon|rotations] [--baseline VERSION] [
 Both versions use the installed libraries. Exits with 1 if a ratio is above its limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import json

@@ -8,8 +8,6 @@ OpenRouter, and 0.8.0, which spaces all writes evenly. It fails if a single chan
 A sign-up counts as done once OpenRouter has accepted the key that the backend read from Vault.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

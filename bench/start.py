@@ -3,8 +3,6 @@
 python -m bench.start
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import socket

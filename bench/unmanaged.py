@@ -6,8 +6,6 @@ Exits with 1 if this version or `warn_unmanaged_keys` adds requests or too much 
 than one notification is sent.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import threading

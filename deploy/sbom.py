@@ -5,8 +5,6 @@ the lock file from which that environment was installed. A distribution that no 
 version that is installed ends it with an error, except for rotator itself.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -3,8 +3,6 @@
 It does not use click's formatter, whose output depends on the width of the terminal.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

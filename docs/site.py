@@ -1,7 +1,5 @@
 """MkDocs hook that rewrites links to files outside docs/ so that they point to the repository."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

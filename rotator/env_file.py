@@ -1,7 +1,5 @@
 """Files of ``NAME=value`` lines, as systemd, Docker Compose and dotenv libraries read them."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterator, Mapping

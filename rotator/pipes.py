@@ -1,7 +1,5 @@
 """Waits until a pipe is writable, because a write to a full pipe can block forever."""
 
-from __future__ import annotations
-
 import select
 from typing import Any
 

@@ -5,8 +5,6 @@ prints as a mask. Credentials that bypass it, such as a header in an exception's
 recognized here by their pattern. SHA-256 digests are not credentials and stay readable.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

@@ -1,7 +1,5 @@
 """Finds the files that ship with rotator: the manual, deployment files and examples."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from rotator.errors import RotatorError

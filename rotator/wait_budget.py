@@ -4,8 +4,6 @@ Waits for the store, the audit trail, other processes and other targets all coun
 budget, so that several slow dependencies together delay disabling a key by only a few seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf

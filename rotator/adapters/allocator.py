@@ -1,9 +1,8 @@
 """Configures glibc's `malloc` so that a long-running process returns freed memory to the system."""
 
-from __future__ import annotations
-
 import os
 import sys
+lazy import ctypes
 
 # Parameters of `mallopt`, from glibc's malloc.h.
 _M_MMAP_THRESHOLD = -3
@@ -28,8 +27,6 @@ def limit_retained_memory() -> None:
     ):
         return
     try:
-        import ctypes
-
         mallopt = ctypes.CDLL(None).mallopt
     except ImportError, OSError, AttributeError:
         return  # Python was built without ctypes, or the C library is not glibc.

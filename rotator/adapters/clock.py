@@ -1,7 +1,5 @@
 """The system clock. Other modules get the time from an injected `rotator.ports.Clock`."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 

@@ -4,12 +4,13 @@ Commands parse their arguments, call `rotator.services` and print the result. Ea
 own module, which is imported only when the command runs.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal
 import sys
+lazy import resource
+
+lazy from rotator.cli.app import run_cli
 
 INTERRUPTED_EXIT_CODE = 130
 """The exit code if Ctrl-C is pressed before a command has started."""
@@ -32,10 +33,9 @@ def main() -> None:
     if sys.platform != "win32" and _is_daemon(sys.argv[1:]):
         signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1))
     try:
-        import resource
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     except ModuleNotFoundError:
         sys.exit("rotator needs Linux or macOS. On Windows, run it in WSL or in a container.")
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     # Otherwise pydantic opens a file of every installed package to find plugins, and we use none.
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")
     # httpx imports its own command line if it can, and structlog imports colored tracebacks.
@@ -48,8 +48,6 @@ def main() -> None:
     if "run" not in sys.argv:
         gc.set_threshold(_OBJECTS_PER_COLLECTION)
     try:
-        from rotator.cli.app import run_cli
-
         run_cli()
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED_EXIT_CODE)

@@ -4,8 +4,6 @@ The system-wide file comes first, then the user's own. The current directory is 
 because a configuration can run hooks and says where the management key is sent.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator, Mapping
@@ -72,7 +70,7 @@ def set_user_config(file: Path, environ: Mapping[str, str]) -> Path | None:
     """
     link = locate_user_config(environ)
     for default in (Path(DEFAULT_CONFIG_PATH), link):
-        if default is not None and os.path.exists(default):  # noqa: PTH110 - never raises
+        if default is not None and default.exists():
             if not default.samefile(file):
                 raise UserConfigError(f"{default} exists and takes precedence")
             if default == link:
@@ -102,7 +100,7 @@ def choose_user_config(environ: Mapping[str, str]) -> Path:
     path = locate_user_config(environ)
     if path is None:
         raise UserConfigError("HOME is not set")
-    if os.path.exists(path):  # noqa: PTH110 - never raises
+    if path.exists():
         return find_user_config(environ) or path
     _require_private(next(folder for folder in path.parents if os.path.lexists(folder)))
     return path

@@ -1,7 +1,5 @@
 """Exit codes of all commands. Scripts depend on them, so they never change."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 click's progress bar cannot be used for this, because it cannot make room for other lines.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys
@@ -12,8 +10,12 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+lazy from rich.cells import set_cell_size
+
 from rotator.redaction import escape_control_characters, mask_keys
 from rotator.structs import Mutable
+lazy from rotator.core.formatting import format_age
+lazy from rotator.services.common.clock import current_time
 
 _MIN_ITEMS = 10
 """Less work than this finishes too quickly to need a bar."""
@@ -43,10 +45,6 @@ class ProgressBar:
         """Show that `done` of `total` items are finished. 0 starts a task, and `total` ends it."""
         if total < _MIN_ITEMS or not _can_redraw():
             return
-        from rotator.services.common.clock import (
-            current_time,  # imported lazily, to keep `--help` fast
-        )
-
         with self._lock:
             now = current_time().timestamp()
             if done == 0:
@@ -92,8 +90,6 @@ class ProgressBar:
         """Draw the bar and the slow step that started first."""
         slow = (f"[{wait.seconds}s] {wait.text}" for wait in self._waits if wait.seconds)
         if line := f"{self._bar}  {next(slow, '')}".strip():
-            from rich.cells import set_cell_size  # imported lazily, to keep `--help` fast
-
             # A line that wraps could not be erased again.
             line = set_cell_size(line, shutil.get_terminal_size().columns - 1).rstrip()
         if line != self._line:
@@ -113,8 +109,6 @@ class ProgressBar:
 
 def format_progress(label: str, done: int, total: int, elapsed_seconds: float) -> str:
     """Format a bar such as ``Rotating  [######------]  20/45  about 55s left``."""
-    from rotator.core.formatting import format_age  # imported lazily, to keep `--help` fast
-
     bar = ("#" * (_BAR_WIDTH * done // total)).ljust(_BAR_WIDTH, "-")
     line = f"{label}  [{bar}]  {done:,}/{total:,}"
     if not done:

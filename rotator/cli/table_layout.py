@@ -11,8 +11,6 @@ These steps are applied in order until the table fits:
 Outside the columns, a word that is wider than the terminal continues on the next line.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from itertools import zip_longest
 

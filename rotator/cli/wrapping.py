@@ -1,7 +1,5 @@
 """Wraps lines between words."""
 
-from __future__ import annotations
-
 import re
 
 _WORD = re.compile(r"\s*(?:`[^`]*`|\S)+")

@@ -1,7 +1,5 @@
 """The edits of a configuration's targets and hooks, which `toml_edit` applies to its text."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import tomllib

@@ -1,7 +1,5 @@
 """Describes how a configuration differs from an edited copy, so that an operator can repeat the edit."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator, Mapping
 from typing import Any

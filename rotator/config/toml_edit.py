@@ -5,8 +5,6 @@ function parses its result, and raises `TomlEditError` unless that is the old do
 the intended change.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

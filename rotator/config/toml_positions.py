@@ -3,8 +3,6 @@
 The scanner does not validate anything, because `tomllib` has already parsed the document.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from bisect import bisect_right

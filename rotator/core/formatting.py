@@ -1,13 +1,12 @@
 """Formatters for times, durations, money, limits and names, shared by all output."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from math import inf
 from zoneinfo import ZoneInfo
+lazy from difflib import get_close_matches
 
 from rotator.core.target import NEVER_RESETS, KeySettings
 from rotator.redaction import escape_control_characters, mask_keys
@@ -130,8 +129,6 @@ def format_names(names: Collection[str], max_names: int = 3) -> str:
 
 def find_closest_match(word: str, known: Iterable[str], cutoff: float = 0.6) -> str | None:
     """Return the known word most similar to a misspelled word, or None if none is close enough."""
-    from difflib import get_close_matches  # imported lazily: only error messages need it
-
     return next(iter(get_close_matches(word, list(known), 1, cutoff)), None)
 
 

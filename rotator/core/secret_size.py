@@ -1,7 +1,5 @@
 """Vault's size limits for one secret, and helpers to stay within them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -5,8 +5,6 @@ it would skip a run while the previous one is in progress, and a hung run would 
 exiting.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

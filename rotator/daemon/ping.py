@@ -1,7 +1,5 @@
 """Tells a dead man's switch that the daemon works, by requesting the URL in `notify.ping`."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from math import inf

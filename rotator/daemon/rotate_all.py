@@ -1,7 +1,5 @@
 """The manual trigger that rotates every target: SIGUSR1, or ``run --once --force``."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

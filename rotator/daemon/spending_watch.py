@@ -3,8 +3,6 @@
 Nothing is collected unless the page may show it, so a page on a public address cannot reveal it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from math import inf

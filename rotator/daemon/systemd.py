@@ -4,8 +4,6 @@ Each message is one datagram of ``NAME=value`` lines to the socket that ``$NOTIF
 (https://www.freedesktop.org/software/systemd/man/latest/sd_notify.html).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

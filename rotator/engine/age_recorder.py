@@ -1,7 +1,5 @@
 """Records the oldest working keys of a resync's listing, once a day."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from functools import partial
 

@@ -4,8 +4,6 @@ Most of this work waits until the loop has ended, so that it can neither delay n
 such as the disabling of a leaked key. The planner has no part in it, and it changes no key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf

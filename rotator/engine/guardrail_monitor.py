@@ -3,8 +3,6 @@
 Customers are left out, because each key needs a request, and their spent limits are routine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from copy import replace
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """How long OpenRouter may still accept keys that this process has disabled or deleted."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable
 

@@ -17,8 +17,6 @@ OpenRouter rejects the management key, and the backoff that targets share if the
 rejected with the same message.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads the account's credits, and forecasts how long they will last."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from copy import replace
@@ -18,6 +16,7 @@ from rotator.engine.storage.credit_readings import read_credit_readings, record_
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.ports import Clock, KeyIssuer
+lazy from rotator.events import AccountCredit, Phase, Result
 
 
 def read_credit(issuer: KeyIssuer, clock: Clock, context: Context | None) -> CreditBalance | None:
@@ -55,8 +54,6 @@ def poll_credit(context: Context) -> CreditBalance | None:
 
     If the credits are exhausted or will be soon, this is logged and audited once.
     """
-    from rotator.events import AccountCredit, Phase, Result
-
     totals = context.issuer.credit_totals()
     readings = () if totals.bought or totals.granted else read_credit_readings(context)
     if (credit := totals.to_balance(context.clock.now(), readings)) is None:

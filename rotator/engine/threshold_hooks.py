@@ -4,8 +4,6 @@ A process reserves a hook before a batch of events, so that replicas do not repe
 records the results afterwards. After a crash, the reservation expires and the batch is repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial

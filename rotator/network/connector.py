@@ -4,8 +4,6 @@
 not limit name resolution. With it, one unresponsive address can use up the time of a request.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

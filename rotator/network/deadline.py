@@ -1,7 +1,5 @@
 """Applies one deadline to a whole HTTP response, however slowly its bytes arrive."""
 
-from __future__ import annotations
-
 import io
 import socket
 import time

@@ -4,8 +4,6 @@ The libraries' exceptions hold the request with its token and body, and some pri
 reason no such exception leaves an adapter, and none is quoted.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """Parses the dates in HTTP headers, such as ``Date`` and ``Retry-After``."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 

@@ -1,7 +1,5 @@
 """Makes text from a remote service safe to print, log and store."""
 
-from __future__ import annotations
-
 from rotator.redaction import redact
 from rotator.secret import MASK
 

@@ -1,12 +1,12 @@
 """Builds the TLS context that decides which certificate authorities a client trusts."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl
 from contextlib import suppress
 from pathlib import Path
+
+lazy import certifi
 
 _HASHED_CERT_FILENAME = re.compile(r"[0-9a-f]{8}\.\d+")
 """The hashed file names under which OpenSSL looks up certificates in a directory."""
@@ -33,8 +33,6 @@ def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
     if authorities is None:
         context.load_default_certs()
         if _lacks_system_store(context):
-            import certifi  # imported lazily, because few machines need it
-
             context.load_verify_locations(cafile=certifi.where())
     elif authorities.is_dir():
         context.load_verify_locations(capath=authorities)

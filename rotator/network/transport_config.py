@@ -1,13 +1,12 @@
 """The proxy and the certificate authorities through which a client reaches one service."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from base64 import b64encode
 from functools import cached_property
 from pathlib import Path
 from urllib.parse import unquote_to_bytes, urlsplit
+lazy from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]  # not in typeshed
 
 from rotator.errors import ConfigurationError, Problem
 from rotator.network.failures import NetworkAdvice, build_setting_advice, describe_network_error
@@ -105,9 +104,6 @@ class TransportConfig:
 
 def find_proxy_variable(url: str) -> str | None:
     """Return the name of the variable that sets a proxy for a URL, unless ``NO_PROXY`` exempts it."""
-    # Imported lazily, because only an error needs it. typeshed lacks this function.
-    from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
-
     parts = urlsplit(url)
     if proxy_bypass_environment(parts.netloc):
         return None

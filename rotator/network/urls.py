@@ -1,7 +1,5 @@
 """Validates and splits HTTP URLs."""
 
-from __future__ import annotations
-
 import ipaddress
 from urllib.parse import urlsplit
 

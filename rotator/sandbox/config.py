@@ -1,7 +1,5 @@
 """Writes a rotator configuration that points at a sandbox."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A consumer sees what a real application would see, so a correct rotation causes 
 failures. Reports identify keys by hash and never contain a plaintext key.
 """
 
-from __future__ import annotations
-
 import hashlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Fault injection and request logging for the simulated APIs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -4,8 +4,6 @@ The sample has what an operator would look for: a runaway key, a key at its limi
 spending, idle keys, and keys that are older than 90 days.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The sample files that ``rotator sandbox`` writes, with which a user can try rotator."""
 
-from __future__ import annotations
-
 from itertools import count
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The sandbox: a simulated OpenRouter and a simulated Vault on loopback ports."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -4,8 +4,6 @@ The behavior follows https://developer.hashicorp.com/vault/api-docs/secret/kv/kv
 compare the responses with those of a real server.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import random

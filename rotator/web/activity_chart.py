@@ -3,8 +3,6 @@
 Positions are percentages of the plot, so that the bars stretch with the window and the text does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import date
 from math import ceil, floor, log10

@@ -1,7 +1,5 @@
 """The part of an ``/allowances`` response that has a target's spending and limit."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import datetime
 from typing import Any

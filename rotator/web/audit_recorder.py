@@ -1,7 +1,5 @@
 """Records audit events in memory: recent events for the status page, and counts for metrics."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, deque
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Decides under which name, and in which local file, a configuration's alerts are recorded."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterable

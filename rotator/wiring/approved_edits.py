@@ -7,8 +7,6 @@ It has the digests of consecutive versions, between which only commands have edi
 So a daemon catches up even if several commands have run since it last looked.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Connects `notify.ping` to the adapter that requests it."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from rotator.adapters.notify import send_ping

@@ -1,7 +1,5 @@
 """Wiring for commands that need only OpenRouter: `selftest`, and those without a configuration."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import closing

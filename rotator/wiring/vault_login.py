@@ -3,8 +3,6 @@
 This module imports hvac, so a process that uses the embedded store must not import it.
 """
 
-from __future__ import annotations
-
 from typing import assert_never
 
 from rotator.adapters.vault.login import (

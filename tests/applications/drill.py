@@ -1,7 +1,5 @@
 """The two installations of the revocation drill. Both have the default settings."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

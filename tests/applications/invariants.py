@@ -1,7 +1,5 @@
 """What must be true after each scheduled run, whatever has happened to the applications."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection

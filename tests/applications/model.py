@@ -3,8 +3,6 @@
 Everything goes through the command line, the files and the simulated OpenRouter.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator

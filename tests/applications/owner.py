@@ -1,7 +1,5 @@
 """What the owner of the applications does to them, at random."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

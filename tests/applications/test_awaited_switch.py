@@ -1,7 +1,5 @@
 """Without `--revoke`, neither `remove` nor `uninstall` retires a key that awaits a switch."""
 
-from __future__ import annotations
-
 import random
 from contextlib import ExitStack
 

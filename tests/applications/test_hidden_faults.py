@@ -1,7 +1,5 @@
 """With a real Vault, faults that no failed command reveals are still reported."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from rotator.sandbox.openrouter import Budget, key_hash

@@ -3,8 +3,6 @@
 A setup is a generator: it runs its command, yields, and runs the inverse when it is resumed.
 """
 
-from __future__ import annotations
-
 import shutil
 from datetime import timedelta
 from random import Random

@@ -1,7 +1,5 @@
 """Whatever makes a key invalid, the application ends up working, within a bounded outage."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack
 from datetime import timedelta

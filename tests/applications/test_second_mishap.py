@@ -1,7 +1,5 @@
 """The drill's table of revocations by complications: a second mishap causes no lasting outage."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Applications with different habits after a rotation, and the dates that rotator announces."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

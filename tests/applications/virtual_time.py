@@ -1,7 +1,5 @@
 """Virtual time for the daemon and a real Vault, so that a busy machine lengthens no outage."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """A seeded year of changing applications: ``python -m tests.applications.year SEEDS FIRST``."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from datetime import timedelta

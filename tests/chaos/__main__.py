@@ -1,7 +1,5 @@
 """``python -m tests.chaos MINUTES MODE SEED``: run a chaos test and check every invariant."""
 
-from __future__ import annotations
-
 import random
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Applications that keep their key in a file of their own, and load it only when they restart."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 a report as a JSON line every second, and exits when standard input is closed.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """An installation on the embedded store, inspected without any of rotator's store code."""
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """Reads the embedded store's files without rotator's parser."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -1,7 +1,5 @@
 """The actors of a chaos run: fault injection, an operator, and a killer of daemons."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import signal

@@ -1,7 +1,5 @@
 """The invariants that must hold after a chaos run. Each check returns the violations it finds."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import subprocess

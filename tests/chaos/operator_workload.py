@@ -7,8 +7,6 @@ application must have a working key again within two minutes. Until then, `statu
 name the affected target.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

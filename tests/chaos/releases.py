@@ -1,7 +1,5 @@
 """Actors that run this version and the previous release concurrently on one state."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial

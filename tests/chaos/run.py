@@ -1,7 +1,5 @@
 """One chaos run, from the first keys to the table of statistics."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 import time

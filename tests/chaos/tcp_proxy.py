@@ -1,7 +1,5 @@
 """A load-balancing TCP proxy whose connections can be cut, reset or stalled at any time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

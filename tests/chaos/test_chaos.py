@@ -4,8 +4,6 @@ The runs are in one file so that they run sequentially. If they ran concurrently
 no daemon would make progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Elections on three real Vault nodes, while a daemon with the default timers is changing keys."""
 
-from __future__ import annotations
-
 import random
 import signal
 import time

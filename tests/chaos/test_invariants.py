@@ -1,7 +1,5 @@
 """The search for leaked secrets after a chaos run."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import secrets

@@ -1,7 +1,5 @@
 """`TcpProxy` forwards, cuts, resets and stalls connections as the chaos tests require."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -6,8 +6,6 @@ are written to ``fixtures/release-VERSION/``, together with a small embedded sto
 All keys come from the sandbox.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import shutil

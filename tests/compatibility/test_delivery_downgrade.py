@@ -1,7 +1,5 @@
 """A failed delivery is finished after an upgrade or a downgrade."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compatibility.history import PREVIOUS

@@ -1,7 +1,5 @@
 """The previous release rotates every target of a configuration that `add` and `remove` edited."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compatibility.history import PREVIOUS

@@ -1,7 +1,5 @@
 """The embedded stores of earlier releases can be read and written, and their backups restored."""
 
-from __future__ import annotations
-
 import gzip
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """The previous release lets keys spend again that were stopped at a guardrail's budget."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from rotator.core.keys.model import get_limit_period_end

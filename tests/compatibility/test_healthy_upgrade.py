@@ -1,7 +1,5 @@
 """A healthy installation of the previous release upgrades and downgrades without any step."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

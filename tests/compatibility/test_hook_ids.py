@@ -1,7 +1,5 @@
 """A hook keeps its id, with which ledgers record that it has run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from rotator.adapters.hooks.configured import ConfiguredHooks

@@ -1,7 +1,5 @@
 """The previous release ignores the receipts of imports, and its Vault policy covers them."""
 
-from __future__ import annotations
-
 import re
 
 from tests.compatibility.history import PREVIOUS

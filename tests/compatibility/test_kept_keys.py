@@ -1,7 +1,5 @@
 """The previous release works with what `remove` stores about a removed file and about kept keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.engine.storage.delivery_records import read_delivery_record

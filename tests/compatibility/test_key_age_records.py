@@ -1,7 +1,5 @@
 """The records of key ages need no new Vault policy, and the previous release preserves them."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """After an upgrade, an expiring key that an earlier release adopted is replaced in time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path

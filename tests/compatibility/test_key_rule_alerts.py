@@ -1,7 +1,5 @@
 """The previous release shares the records of the rule for unmanaged keys. No alert may repeat."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The previous release reads the records of `max_age`, and the audit events of `keys limit`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

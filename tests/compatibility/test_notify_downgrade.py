@@ -1,7 +1,5 @@
 """The previous release runs what `notify add` and `service install --ping` wrote."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

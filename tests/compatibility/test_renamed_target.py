@@ -1,7 +1,5 @@
 """The previous release works with the ledgers of a rename, and 0.7.0's renames stay as they are."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compatibility.history import PREVIOUS

@@ -1,7 +1,5 @@
 """A revoked target's last key, between this release and the previous one."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from tests.compatibility.history import PREVIOUS

@@ -1,7 +1,5 @@
 """The previous release leaves the record of a spent budget, and of its page, as they are."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

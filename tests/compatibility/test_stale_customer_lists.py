@@ -1,7 +1,5 @@
 """A stale customer list is written back, after an earlier release has managed the group."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The previous release shares a stuck key's failure record, and the sent alerts."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

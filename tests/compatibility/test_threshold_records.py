@@ -1,7 +1,5 @@
 """The previous release runs beside the record of threshold events, and its Vault policy covers it."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The previous release reports and preserves the suspicion about an unused target."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

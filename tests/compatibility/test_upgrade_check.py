@@ -1,7 +1,5 @@
 """Before an upgrade, the new version's `check` names each target that it will treat differently."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

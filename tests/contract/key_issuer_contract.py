@@ -1,7 +1,5 @@
 """The contract of `KeyIssuer`, which both the OpenRouter adapter and the fake must fulfill."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

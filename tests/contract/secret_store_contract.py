@@ -1,7 +1,5 @@
 """The contract of `SecretStore`, which every adapter and the fake must fulfill."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, timedelta

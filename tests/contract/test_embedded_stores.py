@@ -1,7 +1,5 @@
 """The embedded store fulfills the contracts of both store ports."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

@@ -1,7 +1,5 @@
 """The OpenRouter fake fulfills the `KeyIssuer` contract."""
 
-from __future__ import annotations
-
 import uuid
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The OpenRouter adapter fulfills the `KeyIssuer` contract against the sandbox."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta

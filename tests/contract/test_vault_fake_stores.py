@@ -1,7 +1,5 @@
 """The Vault fakes fulfill the contracts of both store ports."""
 
-from __future__ import annotations
-
 import uuid
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The Vault adapter fulfills the store contracts, against the real Vault and the sandbox."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Benches for a real or simulated Vault, behind a relay that can drop a write or its response."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 import time

@@ -1,7 +1,5 @@
 """Run a program, and show its output if it fails."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path

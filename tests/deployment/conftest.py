@@ -1,7 +1,5 @@
 """Fixtures of the deployment tests, which need root on Debian."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@
 `make test-deployment` does that before it starts any test. Tests only look the downloads up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import hashlib

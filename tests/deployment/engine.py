@@ -4,8 +4,6 @@ No registry is reachable, so a Debian with the same Python replaces the publishe
 has the locked wheels in place of a package index, and trusts the node's certificate authority.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ files, such as the checkout and the tests' temporary directories. It ends with t
 started it, even if that process is killed. `node.sh` sets it up.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 Both deployments give rotator a read-only configuration, and no operator's login.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

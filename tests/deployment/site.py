@@ -1,7 +1,5 @@
 """What a reader has before an installation guide begins, on a test node."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The Debian packages for the deployment tests are installed, and installing is idempotent."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Ownership of the audit trail when root runs rotator. Only root can change a file's owner."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The HTTP server on IPv6, which not every contributor's machine or container has."""
 
-from __future__ import annotations
-
 from tests.support.network.echo_server import send_request, serving
 
 

@@ -1,7 +1,5 @@
 """The wheel works on the newest Python, with the dependencies that `pipx` would choose today."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

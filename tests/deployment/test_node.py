@@ -1,7 +1,5 @@
 """A test node is cut off from the machine, and leaves nothing behind."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

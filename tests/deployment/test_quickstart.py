@@ -4,8 +4,6 @@ The commands run in their own network namespace, so that port 8200 is free. A si
 replaces the real one.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

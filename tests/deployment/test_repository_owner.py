@@ -1,7 +1,5 @@
 """Root asks git about another user's repository as that user."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

@@ -1,7 +1,5 @@
 """Fixtures of the end-to-end tests: one shared sandbox, and a factory for installations."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from pathlib import Path

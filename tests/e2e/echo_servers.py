@@ -6,8 +6,6 @@ that one process sees all kinds. A corrupted response contains the request and t
 including the plaintext of new keys.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import threading

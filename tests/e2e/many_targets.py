@@ -5,8 +5,6 @@ keys that a watcher found, and the requests that have no purpose. A slow machine
 stale lookups, so `tests/integration/services/test_request_budget.py` counts requests in virtual time.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import time

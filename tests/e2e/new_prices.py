@@ -6,8 +6,6 @@ plans yet, as in a rolling update. Then the plans' limits change. A proxy for ea
 the limits that it sets.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

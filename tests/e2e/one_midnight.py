@@ -7,8 +7,6 @@ OpenRouter from midnight on. The first keys are created at RATE writes per minut
 changes at a quarter of that.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

@@ -5,8 +5,6 @@ the new key is served. So no other rotation is in progress during the final chec
 machine is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

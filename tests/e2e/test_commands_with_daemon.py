@@ -1,7 +1,5 @@
 """Commands that operate on targets while a daemon manages them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

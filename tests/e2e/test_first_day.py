@@ -1,7 +1,5 @@
 """The installed wheel, from setup to a customer's first key, on each type of account and store."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import uuid

@@ -1,7 +1,5 @@
 """After a SIGKILL at any step of a rotation, a restarted daemon finishes it without an orphan."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

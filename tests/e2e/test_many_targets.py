@@ -1,7 +1,5 @@
 """Twenty targets rotate under load: no call fails, no key is orphaned, no request is stray."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A business moves in with its customers' keys, beside a daemon, while the keys are in use."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """A plan's new limit reaches every key, and the previous release follows within one key listing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

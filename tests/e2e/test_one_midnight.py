@@ -1,7 +1,5 @@
 """Scheduled changes take effect at midnight with one write each, and need no release then."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

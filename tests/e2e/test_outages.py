@@ -1,7 +1,5 @@
 """An outage or an unexpected response is reported in one line, and does no harm."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

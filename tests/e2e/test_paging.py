@@ -1,7 +1,5 @@
 """A daemon with a real Vault pages for an outage, and for nothing else."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -3,8 +3,6 @@
 `make test-full` kills twenty of them instead of three.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """No secret appears in any output, even at log level debug and when a server echoes it."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import secrets

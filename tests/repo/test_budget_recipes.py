@@ -1,7 +1,5 @@
 """The recipes of the page about spending, as printed."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

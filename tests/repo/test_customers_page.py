@@ -1,7 +1,5 @@
 """The pages on customers: their configurations load, and their commands work in sequence."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Automated checks of the documentation: links, commands, samples and the Vault policy."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import tomllib

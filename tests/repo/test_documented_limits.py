@@ -1,7 +1,5 @@
 """The figures in docs/limits.md, and the internal bounds, are those of the code."""
 
-from __future__ import annotations
-
 import re
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each list in the documentation, such as of settings, signals or states, matches the code."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

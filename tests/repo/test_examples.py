@@ -1,7 +1,5 @@
 """The example applications: each runs while its key is rotated, and no call may be rejected."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Every guarantee in docs/rotation.md has tests that `.ci/run` runs."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The commands of the how-to pages run, and do what the pages say."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shlex

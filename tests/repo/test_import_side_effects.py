@@ -1,7 +1,5 @@
 """Importing a module of rotator changes nothing for the rest of the process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -4,8 +4,6 @@ zsh is the default shell of macOS. At its prompt, `#` starts no comment, and a p
 no file is an error. The examples of `--help`, and so docs/cli.md, keep their comments.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

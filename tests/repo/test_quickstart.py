@@ -1,7 +1,5 @@
 """The commands of the quickstart and of the application guides work as printed, in the sandbox."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

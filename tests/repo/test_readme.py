@@ -1,7 +1,5 @@
 """The README's commands run against the sandbox, or are excerpts of guides that other tests run."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

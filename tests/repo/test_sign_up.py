@@ -1,7 +1,5 @@
 """The sign-up service examples work with only the Vault policy that rotator prints for them."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

@@ -1,7 +1,5 @@
 """Tests share code through support modules, so that a test module can be moved or deleted alone."""
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -1,7 +1,5 @@
 """The commands behind the manual's generated output run, and still print that output."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -5,8 +5,6 @@ temporary home directory is written as ``~``, and this machine's name as ``myhos
 gets an excerpt of the Vault page's log.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

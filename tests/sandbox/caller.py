@@ -1,7 +1,5 @@
 """Clients of a simulated OpenRouter account: `Caller` calls it directly, and `send` over HTTP."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from datetime import datetime

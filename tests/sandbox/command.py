@@ -1,7 +1,5 @@
 """Runs `rotator sandbox`, and the commands that it tells the user to paste."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Fixtures of the sandbox's tests: a manual clock, a running sandbox, and clients for it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

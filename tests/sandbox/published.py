@@ -1,7 +1,5 @@
 """Validates the simulated OpenRouter's responses against an extract of its OpenAPI document."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -1,7 +1,5 @@
 """The official OpenRouter SDK, pointed at a sandbox."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ the SDK that `make drift` installed, run::
     build/drift/bin/python -m tests.sandbox.sdk_surface
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The sandbox enforces a management key's access level, grants and scope, as OpenRouter publishes them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sandbox.caller import message, send

@@ -1,7 +1,5 @@
 """The simulated consumers see what an application would see."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Each switch of `Deviations` makes one assumption about OpenRouter false."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Every kind of fault, observed with raw sockets because a client library would hide details."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

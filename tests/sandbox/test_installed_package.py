@@ -1,7 +1,5 @@
 """The package is self-sufficient: after an installation, nothing needs a checkout or an extra."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The account behind the simulated OpenRouter API, without HTTP."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The simulated OpenRouter API works with the official SDK, and matches the OpenAPI document."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The sandbox's guardrail policies, driven by the official SDK."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

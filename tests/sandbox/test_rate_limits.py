@@ -1,7 +1,5 @@
 """The simulated OpenRouter's rate limits: writes per day, and requests per minute and address."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """The made-up spending of `rotator sandbox --sample-spending`."""
 
-from __future__ import annotations
-
 from rotator.sandbox.openrouter import OpenRouterAccount
 from rotator.sandbox.sample_spending import add_sample_spending
 from tests.support.samples.builders import NOW

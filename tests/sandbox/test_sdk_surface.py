@@ -1,7 +1,5 @@
 """The key endpoints of OpenRouter's installed SDK are those that rotator was checked against."""
 
-from __future__ import annotations
-
 import sys
 from importlib.metadata import version
 

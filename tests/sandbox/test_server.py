@@ -1,7 +1,5 @@
 """The sandbox server: ports, start and stop, and the control API for other processes."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -1,7 +1,5 @@
 """The simulated Vault. Most tests send each request to a real Vault too, and compare responses."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -1,7 +1,5 @@
 """Run the simulator: ``python -m tests.simulation SEEDS FIRST``."""
 
-from __future__ import annotations
-
 import os
 import sys
 

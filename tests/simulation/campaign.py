@@ -1,7 +1,5 @@
 """Runs many seeds in parallel, shrinks the failing scenarios, and reports fault coverage."""
 
-from __future__ import annotations
-
 import multiprocessing
 import re
 import sys

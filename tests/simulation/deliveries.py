@@ -1,7 +1,5 @@
 """What happens around a simulated delivery: deployments, missing files and operators' commands."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from typing import TYPE_CHECKING

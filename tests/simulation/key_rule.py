@@ -1,7 +1,5 @@
 """The unmanaged keys of a run that has the rule: their spending, and what operators do to them."""
 
-from __future__ import annotations
-
 import random
 from copy import replace
 from datetime import timedelta

@@ -13,8 +13,6 @@ OpenRouter has no conditional requests, so the checker exempts exactly these rac
 * A target received the key after the pass had begun.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Logging in simulation runs, which reach log lines that no other test does."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

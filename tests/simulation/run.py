@@ -5,8 +5,6 @@ loop, and a plain `Process` runs one operator command. After the scenario's dura
 injection stops and every target must converge.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import random

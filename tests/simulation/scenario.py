@@ -4,8 +4,6 @@ The names of faults and conditions, and the text of `Injection.__str__`, seed ra
 Changing them, or the order of random draws, changes what existing seeds reproduce.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Mapping
 from copy import replace

@@ -3,8 +3,6 @@
 Simulated processes are greenlets. Only one runs at a time, and the seed determines their order.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

@@ -3,8 +3,6 @@
 It is checked against the account's own figures whenever the usage document is written.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from math import fsum
 

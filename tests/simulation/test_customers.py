@@ -1,7 +1,5 @@
 """Seeded runs of customer management: stale lists, moves between groups, and crashing commands."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.customers import Event, find_failure, generate_events, shrink

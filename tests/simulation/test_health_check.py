@@ -5,8 +5,6 @@ whether it works elsewhere. The check is compared with the true state at several
 simulation runs, regardless of what is in progress.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import timedelta
 from pathlib import Path

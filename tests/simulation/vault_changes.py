@@ -8,8 +8,6 @@ paths at which rotator's processes find the secrets. That old keys finish after 
 every run's convergence.
 """
 
-from __future__ import annotations
-
 import random
 from copy import replace
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """A typical case of each command. `tests/integration/cli/` has the other cases."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

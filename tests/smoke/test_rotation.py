@@ -1,7 +1,5 @@
 """rotator's main job, with real processes and a real Vault."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The tests' clocks, apart from `FakeClock`. tests/README.md says which one to use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Runs rotator's command line in the test's process."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Any

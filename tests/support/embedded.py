@@ -1,7 +1,5 @@
 """A `Stand` that uses the embedded store instead of the simulated Vault."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -5,8 +5,6 @@ that, but is still a real process with its own environment, pipes, signals and e
 whose subject is the start of the process, such as imports or the executable, start a fresh one.
 """
 
-from __future__ import annotations
-
 import atexit
 import fcntl
 import io

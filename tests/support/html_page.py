@@ -1,7 +1,5 @@
 """Parses an HTML page into elements with attributes and text, using the standard library."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from html.parser import HTMLParser

@@ -1,7 +1,5 @@
 """Parses JSON Lines that another process may still be writing."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The files and modules of the product: all of the `rotator` package except its sandbox."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.paths import ROOT

@@ -1,7 +1,5 @@
 """A notification destination on loopback."""
 
-from __future__ import annotations
-
 import json
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer

@@ -4,8 +4,6 @@
 directory; the make targets do that before they start any test. Tests only look programs up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

@@ -5,8 +5,6 @@ The deployment tests run the real cron and systemd. launchd has only this stand-
 launchctl(1).
 """
 
-from __future__ import annotations
-
 import os
 import plistlib
 import shlex

@@ -1,7 +1,5 @@
 """The parts of a secret that must appear in no output."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Test harness for the command line: a sandbox, a configuration file, and ways to run commands."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

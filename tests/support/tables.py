@@ -1,7 +1,5 @@
 """Tables of test cases whose rows are named by a sentence."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -1,7 +1,5 @@
 """Lookup and installation of the external programs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Run the same action in several threads concurrently."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

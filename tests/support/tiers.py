@@ -1,7 +1,5 @@
 """How much of the exhaustive suites a run covers. tests/README.md describes the tiers."""
 
-from __future__ import annotations
-
 import os
 import zlib
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """A rotation changes only the key in a file, however an operator has edited that file."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.env_file import (

@@ -1,7 +1,5 @@
 """`Secret` and `SecretFields` reveal plaintext only on request, and replace keys within text."""
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import pickle

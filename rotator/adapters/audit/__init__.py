@@ -1,7 +1,5 @@
 """The audit trail: a hash chain of JSON lines, each containing the previous line's SHA-256."""
 
-from __future__ import annotations
-
 from rotator.adapters.audit.emergency import EmergencyAuditTrail
 from rotator.adapters.audit.writer import FileAuditTrail, StreamAuditTrail
 

@@ -1,7 +1,5 @@
 """Keeps damaged events from the end of an audit file in a copy beside that file."""
 
-from __future__ import annotations
-
 import glob
 from pathlib import Path
 

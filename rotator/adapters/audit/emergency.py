@@ -1,7 +1,5 @@
 """The audit trail of emergency commands, which must work even if the file is unwritable."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

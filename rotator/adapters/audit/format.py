@@ -3,8 +3,6 @@
 A line is a JSON object in ASCII, with its keys in a fixed order and without whitespace.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

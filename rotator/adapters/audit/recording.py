@@ -3,8 +3,6 @@
 Events are found by their fixed beginning, not by a list of log formats, so any prefix works.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

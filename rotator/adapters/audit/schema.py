@@ -1,7 +1,5 @@
 """Validates audit lines against pydantic models that are derived from the event types."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from datetime import datetime

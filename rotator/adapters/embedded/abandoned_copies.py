@@ -4,8 +4,6 @@ A process locks its copy before it writes any content, and the kernel releases t
 process dies. So a copy is abandoned if it has content but no lock.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The SQLite database: its schema, its connections, and transactions across processes."""
 
-from __future__ import annotations
-
 import sqlite3
 import stat
 import threading

@@ -1,7 +1,5 @@
 """Translates errors of SQLite and of the file system into `rotator.errors`."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """Finds out whether a directory is on a network file system, where SQLite's locks do not work."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

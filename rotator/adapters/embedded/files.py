@@ -4,8 +4,6 @@ Everything below the directory is opened without following symbolic links. Other
 user could make a command that runs as root read or replace a file elsewhere.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

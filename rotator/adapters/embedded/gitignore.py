@@ -1,7 +1,5 @@
 """Keeps a store that is inside a Git repository from being committed."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """rotator's own documents in the embedded store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any

@@ -4,8 +4,6 @@ It is a file and not a row, so that the store stays closed after its database ha
 Otherwise rotator would start again from the old secret files, beside the moved installation.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from typing import NamedTuple

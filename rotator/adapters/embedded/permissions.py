@@ -1,7 +1,5 @@
 """Finds paths in the store that too many users can read, or that the store's owner cannot."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shlex

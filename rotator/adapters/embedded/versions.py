@@ -1,7 +1,5 @@
 """Numbered versions of JSON documents, with the semantics of Vault's KV engine (version 2)."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping

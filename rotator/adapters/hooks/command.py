@@ -1,7 +1,5 @@
 """Runs a hook's command, and keeps credentials out of its environment and its reported output."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pwd
@@ -161,7 +159,7 @@ def _build_environment(facts: HookFacts, path: str | None) -> dict[str, str]:
         user = pwd.getpwuid(os.getuid()).pw_name
         environment = {"USER": user, "LOGNAME": user} | environment
     runtime = _RUNTIME_DIRECTORIES / str(os.getuid())
-    if not environment.get("XDG_RUNTIME_DIR") and os.path.isdir(runtime):  # noqa: PTH112 - never raises
+    if not environment.get("XDG_RUNTIME_DIR") and runtime.is_dir():
         # `systemctl --user` needs this variable, and neither `su` nor cron sets it.
         environment["XDG_RUNTIME_DIR"] = str(runtime)
     for name, value in facts.items():

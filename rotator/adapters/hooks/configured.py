@@ -1,7 +1,5 @@
 """Identifies the configuration's hooks, selects them for a target, and runs each in its way."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

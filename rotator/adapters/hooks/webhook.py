@@ -1,7 +1,5 @@
 """Sends a hook's signed HTTP request."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

@@ -5,8 +5,6 @@ pagination. `issuer` decides which requests are sent once, retried, or confirmed
 `attachments` and `policies` manage guardrails and allowlists.
 """
 
-from __future__ import annotations
-
 from rotator.adapters.openrouter.issuer import OpenRouterIssuer, OpenRouterSettings
 
 __all__ = ["OpenRouterIssuer", "OpenRouterSettings"]

@@ -3,8 +3,6 @@
 One malformed row invalidates the response, because skipping the row would understate a total.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from math import inf
 from typing import Any

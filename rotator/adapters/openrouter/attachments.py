@@ -5,8 +5,6 @@ check-and-set. An allowlist is therefore written and re-read until it needs no f
 never emptied, because an empty allowlist allows all keys.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ httpx's exceptions contain the request with its Authorization header, so none le
 error is raised from a frame that holds a secret either, which keeps tracebacks clean.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """For each grant, a request that needs it and changes nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from rotator.core.keys.grants import Grant

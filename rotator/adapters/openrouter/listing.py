@@ -9,8 +9,6 @@ it does not, reading resumes half a page earlier. Restarting from the first page
 in an account with thousands of keys and a deletion every few seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from rotator.core.keys.model import IssuedKey

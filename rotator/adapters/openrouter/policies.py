@@ -1,7 +1,5 @@
 """Guardrail policies: list those of a workspace, and read and change a key's assignments."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Sends single requests for `rotator selftest`, and returns OpenRouter's raw responses."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from copy import replace

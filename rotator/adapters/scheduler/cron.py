@@ -1,7 +1,5 @@
 """Schedules a job with a line in the user's crontab."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Schedules a job with launchd: an agent, or a daemon for root, who has no login session."""
 
-from __future__ import annotations
-
 import re
 import tempfile
 from collections.abc import Callable, Iterator

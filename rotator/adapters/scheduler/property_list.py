@@ -1,7 +1,5 @@
 """Renders a job as a launchd property list. See launchd.plist(5)."""
 
-from __future__ import annotations
-
 import plistlib
 from pathlib import Path
 from xml.parsers.expat import ExpatError

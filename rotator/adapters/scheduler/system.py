@@ -1,7 +1,5 @@
 """Runs the schedulers' commands and edits their files. Failures become `SchedulerError`."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

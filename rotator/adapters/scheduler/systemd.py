@@ -1,7 +1,5 @@
 """Schedules a job with a systemd timer: a user timer, or a system timer for root."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Renders a job as systemd units. See systemd.service(5) and systemd.timer(5)."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

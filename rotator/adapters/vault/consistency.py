@@ -6,8 +6,6 @@ read. If it stays older for `MAX_REPLICATION_LAG_SECONDS`, it is accepted: the s
 from a backup or deleted.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 

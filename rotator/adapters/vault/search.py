@@ -4,8 +4,6 @@ Other engines are never read, because a read can have side effects there: readin
 ``database/creds`` creates a credential.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

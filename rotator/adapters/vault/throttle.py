@@ -1,7 +1,5 @@
 """Repeats a request that one of Vault's rate limit quotas has rejected (HTTP 429)."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Keeps the Vault token that all threads share valid, by renewing it or logging in again."""
 
-from __future__ import annotations
-
 import math
 import random
 import threading

@@ -1,7 +1,5 @@
 """``rotator adopt``: start to manage existing keys."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import click

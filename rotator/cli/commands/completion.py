@@ -1,7 +1,5 @@
 """``rotator completion``: print a shell's tab completion script."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import get_completion_class
 

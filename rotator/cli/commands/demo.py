@@ -1,7 +1,5 @@
 """``rotator demo``: watch key rotations against simulated services."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import threading
@@ -15,6 +13,10 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import cli
 from rotator.cli.output import echo, print_json
+lazy from rotator.sandbox.demo.daemon import exit_when_stdin_closes
+lazy from rotator.sandbox.demo.run import Program, run_demo
+lazy from rotator.sandbox.demo.screen import Screen, create_screen
+lazy from rotator.sandbox.demo.story import NEXT_STEPS, describe_result
 
 
 @click.command()
@@ -46,10 +48,6 @@ def demo(*, seconds: int, keep: Path | None, as_json: bool) -> int:
       rotator demo --seconds 60
       rotator demo --keep demo && rotator audit verify demo/audit.jsonl
     """
-    from rotator.sandbox.demo.run import Program, run_demo
-    from rotator.sandbox.demo.screen import Screen, create_screen
-    from rotator.sandbox.demo.story import NEXT_STEPS, describe_result
-
     program = Program(partial(cli, standalone_mode=False), (sys.executable, "-m", __name__))
     with ExitStack() as stack:
         if keep is None:
@@ -92,7 +90,5 @@ def _create_empty_directory(path: Path) -> Path:
 
 
 if __name__ == "__main__":  # The demo's daemon, which must not outlive the demo.
-    from rotator.sandbox.demo.daemon import exit_when_stdin_closes
-
     threading.Thread(target=exit_when_stdin_closes, daemon=True).start()
     cli(["--config", sys.argv[1], "run"], prog_name="rotator")

@@ -1,7 +1,5 @@
 """``rotator help``: the same as ``--help``, as a command."""
 
-from __future__ import annotations
-
 import click
 
 

@@ -1,7 +1,5 @@
 """``rotator history``: show past events of targets."""
 
-from __future__ import annotations
-
 from datetime import date, datetime, time
 
 import click

@@ -1,7 +1,5 @@
 """``rotator hold``: pause scheduled changes to a target."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import click

@@ -1,7 +1,5 @@
 """``rotator notify``: add, list, remove and test the destinations of notifications."""
 
-from __future__ import annotations
-
 import os
 import sys
 

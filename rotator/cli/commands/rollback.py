@@ -1,7 +1,5 @@
 """``rotator rollback``: serve an old key again."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import click

@@ -1,7 +1,5 @@
 """``rotator sandbox``: serve a simulated OpenRouter and a simulated Vault on this machine."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal
@@ -13,6 +11,13 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.cli.output import escape_controls, warn
+lazy from rotator.sandbox.sample_spending import add_sample_spending
+lazy from rotator.sandbox.samples import (
+    create_trial_directory,
+    write_sample_config,
+    write_sample_env_file,
+)
+lazy from rotator.sandbox.server import Sandbox
 
 _OUTPUT_DIRECTORY = "try-out"
 
@@ -79,14 +84,6 @@ def sandbox(
       rotator sandbox --request-cost 0.50
       rotator sandbox --openrouter-port 8081 --vault-port 8200
     """
-    from rotator.sandbox.sample_spending import add_sample_spending
-    from rotator.sandbox.samples import (
-        create_trial_directory,
-        write_sample_config,
-        write_sample_env_file,
-    )
-    from rotator.sandbox.server import Sandbox
-
     stopped = threading.Event()
     for signal_number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(signal_number, lambda *_: stopped.set())

@@ -1,7 +1,5 @@
 """``rotator selftest``: check rotator's assumptions about OpenRouter in the user's account."""
 
-from __future__ import annotations
-
 import os
 import re
 import uuid

@@ -1,7 +1,5 @@
 """``rotator service``: install or remove the schedule that starts ``rotator run --once``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

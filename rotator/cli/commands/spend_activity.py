@@ -1,7 +1,5 @@
 """``rotator spend --by day`` and ``--by model``: report the last 30 completed days."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime, time, timedelta

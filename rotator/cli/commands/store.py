@@ -1,7 +1,5 @@
 """``rotator store``: back up, restore or move the embedded store."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -38,6 +36,7 @@ from rotator.services.store_backup.backup import (
 from rotator.services.store_backup.restore import RestorePlan, restore_store
 from rotator.services.store_move.directory import move_to_directory
 from rotator.services.store_move.workflow import MovePlan, MoveResult
+lazy from rotator.services.store_move import vault
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 _yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -198,9 +197,6 @@ def move_to_vault(session: CliSession, vault_config: str, *, dry_run: bool, yes:
       rotator store move-to-vault vault.toml --dry-run
       rotator store move-to-vault vault.toml
     """
-    # Imported here, because `store move` does not need Vault's client.
-    from rotator.services.store_move import vault
-
     config = session.load_config()
     return _run_move(
         config,

@@ -1,7 +1,5 @@
 """``rotator version``: the same as ``--version``, as a command."""
 
-from __future__ import annotations
-
 import click
 
 from rotator import __version__

@@ -1,7 +1,5 @@
 """Prints the report of ``keys --older-than --since`` as text, CSV or JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from math import ceil

@@ -3,8 +3,6 @@
 A container runtime collects only the output of the first process, not that of ``podman exec``.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Text and JSON formats of history entries, for ``history`` and ``status NAME``."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo

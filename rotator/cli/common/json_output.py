@@ -1,14 +1,10 @@
 """Helpers that build the ``--json`` documents, which ``docs/json.md`` describes."""
 
-from __future__ import annotations
-
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rotator.core.formatting import format_timestamp
-
-if TYPE_CHECKING:
-    from rotator.core.model.outcome import Outcome
+lazy from rotator.core.model.outcome import Outcome
 
 
 def attributes_to_json(value: object, *names: str) -> Any:

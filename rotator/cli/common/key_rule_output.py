@@ -1,9 +1,7 @@
 """Prints what the rule for unmanaged keys will do, and what it has done."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rotator.cli.common.options import format_command
 from rotator.cli.output import WARNING_COLOR, echo
@@ -21,9 +19,7 @@ from rotator.core.keys.model import IssuedKey, label_key
 from rotator.core.spending.cutoff import describe_key_cutoff
 from rotator.core.spending.key_rule import KeyRule, RuleStep, is_at_limit
 from rotator.services.common.clock import current_time
-
-if TYPE_CHECKING:
-    from rotator.services.account.key_rule import RulePreview
+lazy from rotator.services.account.key_rule import RulePreview
 
 _MAX_KEYS = 10
 

@@ -4,8 +4,6 @@ Nothing is truncated and code blocks stay as they are, so that every command can
 Markdown renderer does neither: it cuts long words in tables, and pads and wraps code.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import groupby

@@ -1,7 +1,5 @@
 """The options ``--proxy`` and ``--ca-cert``, for commands that need no configuration."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import wraps

@@ -1,7 +1,5 @@
 """Shows the change that a command is about to make to the configuration, and asks once."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 

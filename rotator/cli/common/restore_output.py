@@ -1,7 +1,5 @@
 """The output of ``rotator store restore``."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from rotator.cli import exit_codes

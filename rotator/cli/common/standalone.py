@@ -1,7 +1,5 @@
 """Options and helpers for commands that can run with a management key but no configuration."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

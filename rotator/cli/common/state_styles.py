@@ -1,7 +1,5 @@
 """The label of a target's state, and the color of each label that is a warning or a failure."""
 
-from __future__ import annotations
-
 from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, is_terminal
 from rotator.core.planner.labels import OUTAGE_LABEL, SEVERITY_BY_LABEL, list_labels
 from rotator.core.planner.status import TargetStatus

@@ -4,8 +4,6 @@ Such a field belongs to the billing service and may mean something else, so rota
 and the customer's key keeps working.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Each customer's plan and state at the end of a month, for invoices."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Mapping
 from datetime import datetime, timedelta

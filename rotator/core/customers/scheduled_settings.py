@@ -4,8 +4,6 @@ The dates are part of the setting's value, so a later write replaces the whole s
 takes effect at midnight UTC, which is also when limits reset.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from datetime import UTC, date, datetime, time

@@ -3,8 +3,6 @@
 rotator never acts on these words. It recognizes them only to report what it would otherwise ignore.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

@@ -1,7 +1,5 @@
 """Daily records of the account's oldest working keys, and their stored form."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from heapq import nsmallest

@@ -3,8 +3,6 @@
 OpenRouter creates a key without any attachments, so a rotation has to copy them from the old key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Decides from the age records whether all keys stayed within a maximum age during a period."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import date, datetime, timedelta
 from itertools import pairwise

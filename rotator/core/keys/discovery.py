@@ -1,7 +1,5 @@
 """Proposal of targets for `rotator init`, from the keys that a search of the store found."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping

@@ -1,7 +1,5 @@
 """The grants of a Custom management key, and what needs the access level Read/write instead."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from rotator.core.keys.attachments import AttachmentKind

@@ -3,8 +3,6 @@
 OpenRouter mirrors every guardrail as up to three policies, but never a policy as a guardrail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Choice of the least disruptive way to stop a leaked key, and the texts that explain it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from rotator.core.formatting import format_names, quote_untrusted, short_hash

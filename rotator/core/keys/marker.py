@@ -5,8 +5,6 @@ contains a slash itself. The marker lets recovery find a key whose plaintext was
 the whole name: a key whose name only starts like a marker is not ours.
 """
 
-from __future__ import annotations
-
 import re
 from copy import replace
 

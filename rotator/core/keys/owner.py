@@ -1,14 +1,11 @@
 """Attribution of the account's keys to targets and installations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from copy import replace
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
-from rotator import structs
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.structs import Frozen
@@ -98,7 +95,7 @@ class KeyOwners(Frozen):
     known: Mapping[str, KeyOwner]
     unreadable_targets: tuple[str, ...]
     installation: str
-    deleted: Mapping[str, KeyOwner] = structs.field(default_factory=dict)
+    deleted: Mapping[str, KeyOwner] = frozendict()
 
     def find_owner(self, key: IssuedKey) -> KeyOwner:
         """Return a key's owner from the index or, failing that, from the key's marker."""

@@ -1,7 +1,5 @@
 """The kinds of restriction that a replacement can lack, and which of them a workspace uses."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from enum import StrEnum
 

@@ -3,8 +3,6 @@
 It is an entry of `Ledger.extensions`, for a target that `rotate --drop-creator` gave no new key.
 """
 
-from __future__ import annotations
-
 from rotator.core.ledger.extensions import Extension
 from rotator.core.ledger.model import Ledger
 from rotator.structs import Frozen

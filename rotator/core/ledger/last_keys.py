@@ -4,8 +4,6 @@ It is an entry of `Ledger.extensions`. The key stays the served key during its q
 target can return. Afterwards it is the one old key that its own secret does not protect.
 """
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import UTC, datetime
 from typing import ClassVar

@@ -4,8 +4,6 @@ If the key is served again meanwhile, such a late disable is undone. Any other d
 operator's, perhaps because the key has leaked, and stays.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from rotator.core.ledger.extensions import Extension

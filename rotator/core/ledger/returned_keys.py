@@ -4,8 +4,6 @@ A key from the console has no marker, so without this entry of `Ledger.extension
 pass for an unmanaged key, or be adopted after a put-back.
 """
 
-from __future__ import annotations
-
 from rotator.core.ledger.extensions import Extension
 from rotator.core.ledger.model import Ledger
 

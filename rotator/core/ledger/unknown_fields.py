@@ -1,7 +1,5 @@
 """Editing of a ledger document without losing the fields that a newer release added."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ rotator never changes a borrowed key, except for a leak, and for a key without a
 operator names in a `keys` command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from rotator.core.formatting import format_names, short_hash

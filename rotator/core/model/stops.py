@@ -1,7 +1,5 @@
 """Why a target or a key cannot spend. Every view only presents this value."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from math import inf
 

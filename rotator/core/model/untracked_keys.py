@@ -9,8 +9,6 @@ until an operator says which case applies.
 The ledger and the reason code call these keys "unexplained".
 """
 
-from __future__ import annotations
-
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW, Snapshot

@@ -5,8 +5,6 @@ latest observation. They share a stored record of the alerts that were sent. An 
 *subject*, which is a target or something that affects all targets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import replace
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The names of the health checks that other code, such as `service install`, looks for."""
 
-from __future__ import annotations
-
 APPLICATIONS = "applications"
 AUDIT_TRAIL = "audit trail"
 CLOCKS = "clocks"

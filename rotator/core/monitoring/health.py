@@ -4,8 +4,6 @@ Health needs evidence: the decision asks what has succeeded, and knows no list o
 seconds on the caller's clock, which for the daemon stands still while the machine sleeps.
 """
 
-from __future__ import annotations
-
 from rotator.structs import Frozen
 
 LASTING_FAILURE_SECONDS = 3600.0

@@ -1,7 +1,5 @@
 """The kinds of rotator's own problems, as `ProblemKind` has those of the account."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 

@@ -5,8 +5,6 @@ user's crontab. Where the times are ambiguous, the longer interval is assumed, s
 that is on time is not reported as stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from itertools import combinations, pairwise

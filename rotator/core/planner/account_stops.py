@@ -4,8 +4,6 @@ The monitors find these problems after the reconciles, and notify once for each.
 this, and never the alerts about a target.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import replace
 from datetime import datetime

@@ -5,8 +5,6 @@ The planner only builds the claim. The engine acquires it by writing it to the l
 check-and-set, before the action's first side effect. `recovery` handles claims that expire.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from rotator.core.ledger.model import Claim, ClaimKind

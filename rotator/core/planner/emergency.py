@@ -4,8 +4,6 @@ The ledger lags if a rotation crashed after publishing its key but before record
 out-of-band write to the secret.
 """
 
-from __future__ import annotations
-
 from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import has_secret_drifted

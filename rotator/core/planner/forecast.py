@@ -1,7 +1,5 @@
 """Forecasts rotations for previews: the next one by asking the planner, and later ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import replace
 from datetime import date, datetime, timedelta

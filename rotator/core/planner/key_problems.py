@@ -1,7 +1,5 @@
 """Decides from a target's status whether its applications get a key that they can rely on."""
 
-from __future__ import annotations
-
 from rotator.core.model.actions import Finding, Plan
 from rotator.core.planner.drift import MISSING_KEY_ADVICE
 from rotator.core.planner.status import TargetStatus

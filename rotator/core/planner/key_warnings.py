@@ -1,7 +1,5 @@
 """Warns of the ledger changes after which a key outlives, or fails, an operator's expectation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from rotator.core.formatting import short_hash

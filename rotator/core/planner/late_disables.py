@@ -4,8 +4,6 @@
 for however long that takes.
 """
 
-from __future__ import annotations
-
 from rotator.core.ledger import edits
 from rotator.core.ledger.late_disables import is_disable_in_flight
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger

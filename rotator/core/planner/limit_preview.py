@@ -1,7 +1,5 @@
 """What a configured limit will mean for a key, before the key is adopted or the limit is written."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import replace
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The advice for targets that `max_dead` blocks: one command, instead of one for each target."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from copy import replace

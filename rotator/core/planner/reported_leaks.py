@@ -4,8 +4,6 @@ A report only marks keys. The steps that finish an interrupted leak response the
 disable them. A visitor can cause a report, so it must not do what only an operator may.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from rotator.core.ledger.console_limits import read_shared_limit

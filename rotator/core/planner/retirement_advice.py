@@ -1,7 +1,5 @@
 """Findings for retiring keys that need an operator, with advice on what to do about each."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from rotator.core.formatting import capitalize_first, format_names, short_hash

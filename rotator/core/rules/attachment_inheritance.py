@@ -1,7 +1,5 @@
 """Inheritance of attachments (guardrail, policies and allowlist entries) from key to key."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from rotator.core.keys.attachments import (

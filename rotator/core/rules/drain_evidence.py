@@ -1,7 +1,5 @@
 """Finds out whether an account reports the evidence on which a policy's drain check depends."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from rotator.core.formatting import format_names

@@ -5,8 +5,6 @@ the others. Only the hooks that `rotator add` writes show to which application t
 directory. Any other hook may depend on all files and on all hooks before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from rotator.core.model.snapshot import Snapshot

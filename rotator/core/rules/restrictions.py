@@ -4,8 +4,6 @@ A routine rotation is held. Any other replacement proceeds, and the target then 
 `rotator release` ends both conditions.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from rotator.core.keys.restrictions import ATTRIBUTION_RESTRICTIONS, describe_restrictions

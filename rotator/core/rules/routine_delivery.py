@@ -1,7 +1,5 @@
 """Decides whether the update of a file is routine, and may therefore be withheld."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from rotator.core.model.snapshot import Snapshot

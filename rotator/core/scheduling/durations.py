@@ -4,8 +4,6 @@ The notation is that of Vault and Prometheus, with days and weeks. Months and ye
 because they have no fixed length.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from decimal import Decimal

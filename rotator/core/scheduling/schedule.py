@@ -9,8 +9,6 @@ An opening is a time inside a rotation window and outside all blackouts. All tim
 timezone-aware and in UTC, and `now` is always an argument.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from copy import replace

@@ -5,8 +5,6 @@ time zone offset near either end would overflow, and that exception would abort 
 instead of failing one target.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 MIN_TIMESTAMP = datetime(1970, 1, 1, tzinfo=UTC)

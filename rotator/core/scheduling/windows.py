@@ -10,8 +10,6 @@ window. An opening is a time inside a window and outside all blackouts. All time
 and in UTC.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Spending by day and model in the last 30 completed days, as ``GET /activity`` reports it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from datetime import date, datetime, timedelta

@@ -4,8 +4,6 @@ OpenRouter's weekly and monthly counters include an anomaly from its second day 
 comes from a short history of days instead, which the key listings provide.
 """
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import date, datetime, timedelta
 from itertools import dropwhile

@@ -4,8 +4,6 @@ Limits that rotator computes are rounded down to whole cents, so that OpenRouter
 round them up. Configured and inherited limits are sent unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import replace
 from decimal import ROUND_FLOOR, Decimal

@@ -1,7 +1,5 @@
 """How much of its limit a target has spent, and what is left."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from math import inf
 

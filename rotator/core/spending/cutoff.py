@@ -1,7 +1,5 @@
 """Estimates when a key's usual spending reaches a limit, for the commands that set one."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from rotator.core.formatting import format_limit, format_money

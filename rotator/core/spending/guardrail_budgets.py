@@ -4,8 +4,6 @@ OpenRouter counts that budget for each key, and itself stops a key that has spen
 spent it only together are stopped like those that share a console limit (`console_limits`).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable
 from datetime import datetime

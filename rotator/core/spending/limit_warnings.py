@@ -5,8 +5,6 @@ are shares of the limit in force. The stored record still has the configured amo
 warning about any other amount would be discarded and then sent again.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from math import inf
 

@@ -1,7 +1,5 @@
 """Reports a limit that is reached or near: what it stops, until when, and how to raise it."""
 
-from __future__ import annotations
-
 from rotator.core.formatting import (
     format_exact_money,
     format_limit_argument,

@@ -1,7 +1,5 @@
 """Finds the day on which the spending on a model jumped, so that a chart can point it out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import date
 from itertools import takewhile

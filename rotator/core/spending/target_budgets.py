@@ -7,8 +7,6 @@ If no limit is configured, the served key's own limit is reported (`get_effectiv
 rotator disables no key for it. The keys share a periodic one too (`console_limits`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from copy import replace
 from datetime import datetime

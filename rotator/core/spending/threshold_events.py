@@ -4,8 +4,6 @@ There is no queue. An event stays due until it is delivered, or until the spendi
 justifies it, so a retry never carries outdated figures.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from datetime import datetime, timedelta

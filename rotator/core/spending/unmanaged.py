@@ -1,7 +1,5 @@
 """The keys that no target manages, with their spending against their own limits."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from datetime import datetime
 

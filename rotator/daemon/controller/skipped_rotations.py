@@ -1,7 +1,5 @@
 """Logs, in one line, the targets that a request to rotate every target has skipped."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Detects outages of the store, so that targets do not each fail, retry and log on their own."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

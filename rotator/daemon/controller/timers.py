@@ -1,7 +1,5 @@
 """Timers based on APScheduler, set up to run late jobs and to tolerate steps of the wall clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 

@@ -4,8 +4,6 @@ A task has no overall deadline, because it can make many slow calls to OpenRoute
 single call has one, because every adapter has a timeout, and so does the time between calls.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

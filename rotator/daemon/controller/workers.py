@@ -1,7 +1,5 @@
 """A pool of worker threads with a priority queue, which runs one task per target at a time."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import logging

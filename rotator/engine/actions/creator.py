@@ -4,8 +4,6 @@ Without the grant for members, every key of an organization appears to have no c
 replacement would escape that member's budget and policies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Disables the keys of a deactivated target, and removes the field of a target that has ended."""
 
-from __future__ import annotations
-
 from copy import replace
 
 from rotator.core.keys.marker import parse_marker

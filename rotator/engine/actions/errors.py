@@ -1,7 +1,5 @@
 """The error that ends an action."""
 
-from __future__ import annotations
-
 from rotator.core.ledger.edits import LedgerEdit
 from rotator.core.model.backoff import FailureCause
 from rotator.core.reasons import Reason

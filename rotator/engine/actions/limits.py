@@ -1,7 +1,5 @@
 """Sets the spending limits of keys, and reports warnings about limits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """An action's permit to write to OpenRouter, and its priority in the queue."""
 
-from __future__ import annotations
-
 from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.errors import ActionFailedError

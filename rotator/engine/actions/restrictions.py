@@ -5,8 +5,6 @@ rotator does not copy an opt-out, because the API writes one only by replacing t
 without check-and-set, which could undo another change to a policy of the whole workspace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from itertools import chain

@@ -4,8 +4,6 @@ One read of a list's metadata shows whether it has changed. All processes share 
 first to see a change writes the accepted settings, and the others read them.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from copy import replace

@@ -1,7 +1,5 @@
 """Spaces out restarts, because systemd leaves a unit stopped that is started too often."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, deque
 

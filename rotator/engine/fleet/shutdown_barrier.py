@@ -1,7 +1,5 @@
 """Keeps the process from exiting in the middle of a change."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The rule claims the key's record, and then reads the key. A revocation disables 
 marks the record. So the rule either finds the key disabled, or loses its next check-and-set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Keeps an installation in a copied Vault from acting on the keys of the original installation."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import replace

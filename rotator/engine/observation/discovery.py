@@ -3,8 +3,6 @@
 Only the SHA-256 of a key leaves this module, never its plaintext.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from copy import replace

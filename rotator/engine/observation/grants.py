@@ -1,7 +1,5 @@
 """Finds out, without changing anything, which keys the management key could not replace."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Lists the account's keys across workspaces, and extracts each target's part of the listing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import replace
@@ -13,7 +11,7 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.model.snapshot import Snapshot, TargetListing
 from rotator.engine.context import Context
 from rotator.errors import RejectedError, ServiceError, UnauthorizedError
-from rotator.structs import Frozen, field
+from rotator.structs import Frozen
 
 _UNKNOWN_WORKSPACE_STATUSES = frozenset({400, 403, 404})
 """HTTP statuses for a workspace that does not exist, or that the management key cannot see."""
@@ -37,7 +35,7 @@ class AccountListing(Frozen):
     workspaces: frozenset[str]
     keys_by_target: Mapping[str, tuple[str, ...]]
     copy_created_at: Mapping[str, datetime]
-    workspace_errors: Mapping[str, ServiceError] = field(default_factory=dict)
+    workspace_errors: Mapping[str, ServiceError] = frozendict()
     is_complete: bool = False
 
     @classmethod

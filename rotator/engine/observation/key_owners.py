@@ -1,7 +1,5 @@
 """Finds the target that serves or tracks each key, without changing anything."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from copy import replace
 

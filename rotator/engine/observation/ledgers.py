@@ -1,7 +1,5 @@
 """Reads and decodes a target's ledger. An unusable ledger is a result, not an exception."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from copy import replace

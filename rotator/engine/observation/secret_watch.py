@@ -4,8 +4,6 @@ One metadata request shows whether a secret has a new version. Only then is its 
 the targets whose field differs from their ledger are reconciled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Tells the operator which of another installation's keys a command leaves working."""
 
-from __future__ import annotations
-
 from copy import replace
 
 from rotator.core.keys.model import find_invalid_reason

@@ -1,7 +1,5 @@
 """Stores and adopts a customer's existing key (`customer import --key-column`)."""
 
-from __future__ import annotations
-
 from copy import replace
 
 from rotator.core.keys.model import IssuedKey

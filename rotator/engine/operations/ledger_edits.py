@@ -1,7 +1,5 @@
 """Writes an operator's decisions to ledgers directly, without a plan or a claim."""
 
-from __future__ import annotations
-
 from rotator.core.ledger import edits
 from rotator.core.model.actions import UpdateLedger
 from rotator.core.reasons import Reason

@@ -1,7 +1,5 @@
 """The loop that reconciles a target repeatedly until an operation has a result or times out."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import replace
 

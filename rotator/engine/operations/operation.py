@@ -1,7 +1,5 @@
 """The arguments that operations share: the target, the operator, the deadline and a key prefix."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 

@@ -4,8 +4,6 @@ The planner cannot do this. Without a configured limit, it leaves each key's own
 passes that limit on to the next key.
 """
 
-from __future__ import annotations
-
 from copy import replace
 
 from rotator.core.formatting import format_names

@@ -1,7 +1,5 @@
 """Manual rollback to an old key (`rotator rollback`)."""
 
-from __future__ import annotations
-
 from copy import replace
 from functools import partial
 

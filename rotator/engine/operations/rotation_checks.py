@@ -1,7 +1,5 @@
 """Decides whether a requested rotation is finished, is blocked, or has to be retried."""
 
-from __future__ import annotations
-
 from copy import replace
 
 from rotator.core.formatting import format_limit, format_names

@@ -1,7 +1,5 @@
 """Manual suspension of a customer (`rotator customer suspend`), which also works without Vault."""
 
-from __future__ import annotations
-
 from copy import replace
 
 from rotator.core.keys.leak_response import CONSOLE_KEYS_URL, MANUAL_DELETE_ADVICE

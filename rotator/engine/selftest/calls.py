@@ -1,7 +1,5 @@
 """Pacing, retries and the write budget of a self-test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from math import inf

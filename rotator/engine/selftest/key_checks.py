@@ -1,7 +1,5 @@
 """The checks of what OpenRouter does with a new key and its settings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from copy import replace

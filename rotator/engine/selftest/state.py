@@ -1,7 +1,5 @@
 """What the checks of one run share."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from rotator.core.keys.attachments import AttachmentKind

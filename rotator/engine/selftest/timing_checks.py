@@ -1,7 +1,5 @@
 """The checks of how soon a change takes effect: disable, delete, enable and `last_used_at`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from http import HTTPStatus
 from math import inf

@@ -1,7 +1,5 @@
 """Stores which workspaces' budgets are spent, because the keys that show it may be deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Stores which budget policy each application's key has, because each lookup costs a request."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Stores a daily reading of the account's used credits, from which their end is forecast."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime

@@ -3,8 +3,6 @@
 Without a receipt, a row only counts as outdated, so the document is safe to lose or to ignore.
 """
 
-from __future__ import annotations
-
 from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
 from rotator.errors import RejectedError

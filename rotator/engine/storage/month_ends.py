@@ -7,8 +7,6 @@ That record is *pending* until a resync has moved it from the roster into a docu
 failure or crash can therefore lose it, and no change to a customer waits for that document.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta

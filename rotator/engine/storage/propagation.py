@@ -1,7 +1,5 @@
 """Records that a disabled or deleted key may still be accepted for a while."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from rotator.core.formatting import short_hash

@@ -1,7 +1,5 @@
 """Stores the recent daily spending of targets and unmanaged keys, to detect anomalies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import date

@@ -1,7 +1,5 @@
 """Stores what each `threshold` hook has accepted, and whether the hook is reserved or failing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple, get_type_hints

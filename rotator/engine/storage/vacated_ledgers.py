@@ -5,8 +5,6 @@ reading the former name's ledger. An entry applies to one version, so it lapses 
 still has the former name writes that ledger again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import replace

@@ -1,7 +1,5 @@
 """Follows the daemon's audit trail, and turns it into display events and counts for the demo."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Runs ``rotator run`` for the demo in a child process that exits when the demo does."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Decides how long the demo waits for events that are outstanding when its time is up."""
 
-from __future__ import annotations
-
 import math
 
 MAX_STALL_SECONDS = 150.0

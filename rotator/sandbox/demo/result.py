@@ -1,7 +1,5 @@
 """Checks the demo's outcome against the state of the simulated services and the audit trail."""
 
-from __future__ import annotations
-
 from copy import replace
 from pathlib import Path
 from typing import Any

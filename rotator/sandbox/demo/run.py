@@ -1,7 +1,5 @@
 """Runs the demo: rotates keys, kills the daemon once, and checks the outcome."""
 
-from __future__ import annotations
-
 import json
 import signal
 import time

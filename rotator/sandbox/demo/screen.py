@@ -1,7 +1,5 @@
 """The demo's display: a live screen on a terminal, otherwise one plain line for each event."""
 
-from __future__ import annotations
-
 import textwrap
 from collections import deque
 from collections.abc import Mapping

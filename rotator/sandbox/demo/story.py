@@ -1,7 +1,5 @@
 """The demo's narration: its introduction, legend, announcements, result and next steps."""
 
-from __future__ import annotations
-
 import textwrap
 
 from rotator.sandbox.demo.audit_events import SHORT_HASH_LENGTH

@@ -1,7 +1,5 @@
 """The demo's targets, each with a manually created key and an application that uses the key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget

@@ -1,7 +1,5 @@
 """What a management key may do, as OpenRouter's guide to fine-grained management keys describes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

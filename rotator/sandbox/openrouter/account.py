@@ -1,7 +1,5 @@
 """A simulated OpenRouter account: all endpoint groups over one shared state."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The account's activity: its spending by day, model and provider."""
 
-from __future__ import annotations
-
 import uuid
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """BYOK credentials and log destinations, each with an allowlist of keys."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

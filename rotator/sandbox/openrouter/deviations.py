@@ -4,8 +4,6 @@ With the defaults, every assumption holds. Each switch makes one assumption fals
 `account.deviations.last_used_at_frozen = True`.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

@@ -1,7 +1,5 @@
 """Error responses of the simulated API."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

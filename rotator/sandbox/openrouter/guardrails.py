@@ -1,7 +1,5 @@
 """Guardrails, the predecessor of guardrail policies, and their assignments to keys."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Key management: the endpoints under `/keys`, and the same changes in the console."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import datetime, timedelta

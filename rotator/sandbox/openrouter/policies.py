@@ -4,8 +4,6 @@ A key has at most one policy of each type. Without one, it inherits its workspac
 unless it was opted out. The listings of guardrails do not show policies.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Rate limits of the simulated API: calls per minute, and key changes per day."""
 
-from __future__ import annotations
-
 import math
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """What the simulated account stores: keys, budgets and guardrail policies."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from datetime import date, datetime

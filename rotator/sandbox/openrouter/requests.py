@@ -1,7 +1,5 @@
 """Request bodies and query strings that the simulated API accepts."""
 
-from __future__ import annotations
-
 import datetime as dt
 import uuid
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """Completions, and the budgets, policies and credits that restrict them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, get_args
 

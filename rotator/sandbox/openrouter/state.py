@@ -1,7 +1,5 @@
 """The state of a simulated account, and the lookups and access checks that endpoints share."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import threading

@@ -1,7 +1,5 @@
 """Completions as server-sent events: https://openrouter.ai/docs/api_reference/streaming."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

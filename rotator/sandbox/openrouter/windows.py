@@ -1,7 +1,5 @@
 """Time windows of limits and budgets, and the API's time format."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """What `spend` needs beside a period's amounts: the subscriptions, or why there is no report."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime, timedelta

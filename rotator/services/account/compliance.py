@@ -1,7 +1,5 @@
 """Checks the keys of a past period against a maximum age, for ``keys --older-than --since``."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, time, timedelta
 
 from rotator.config import Config

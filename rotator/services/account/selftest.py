@@ -1,7 +1,5 @@
 """Tests rotator's assumptions about OpenRouter in the operator's account, with throwaway keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing
 from copy import replace

@@ -1,7 +1,5 @@
 """Advice for an operator who passes a target or a customer to a command that expects a key."""
 
-from __future__ import annotations
-
 from rotator.config import Config
 from rotator.core.target import parse_customer_ref
 from rotator.errors import RotatorError

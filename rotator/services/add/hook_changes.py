@@ -1,7 +1,5 @@
 """Matches the commands of an `add` with the hooks that a target has already. Changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
 from shutil import which

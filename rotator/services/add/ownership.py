@@ -1,7 +1,5 @@
 """Decides which target each key in the application's files belongs to."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Refuses a limit with which an application could spend more than its guardrail allows today."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from rotator.core.formatting import format_limit, format_limit_argument

@@ -1,7 +1,5 @@
 """Reads the history of targets from the audit trail, and fills its gaps from the ledgers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -29,6 +27,8 @@ from rotator.services.common.selection import (
 from rotator.structs import Frozen
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
+lazy from rotator.adapters.audit import history
+lazy from rotator.adapters.audit.reader import AuditHistory, open_audit_history
 
 _Versions = list[tuple[datetime, Ledger]]
 """The versions of a ledger, oldest first, each with the time at which it was written."""
@@ -105,9 +105,6 @@ def read_recent_entries(
     Only the last 90 days are searched. A target's list is empty if there is no audit file, or if it
     cannot be read.
     """
-    from rotator.adapters.audit import history
-    from rotator.adapters.audit.reader import open_audit_history
-
     entries: list[HistoryEntry] = []
     if config.audit.path is not None and ledgers:
         with suppress(OSError):  # log rotation may remove a file, and these entries are optional
@@ -130,9 +127,6 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
     targets. A failure to read ledgers is returned in `vault_error`, and a missing or unreadable
     part of the audit trail in `gap`.
     """
-    from rotator.adapters.audit import history
-    from rotator.adapters.audit.reader import AuditHistory, open_audit_history
-
     path = runtime.config.audit.path
     trail = open_audit_history(path, since) if path is not None else AuditHistory()
     events = trail.read_outcomes(names, history.READ_LEDGER_CHANGES)

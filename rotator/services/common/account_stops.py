@@ -1,7 +1,5 @@
 """Finds the stops that no target's own status shows, for commands that read less than a run."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from copy import replace

@@ -1,7 +1,5 @@
 """The current time, for callers that need it before a runtime is open."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from rotator.adapters.clock import SystemClock

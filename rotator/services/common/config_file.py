@@ -1,7 +1,5 @@
 """Reads, locks and replaces the configuration file, which keeps its links, owner and mode."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil
@@ -132,7 +130,7 @@ def write_config(file: Path, text: str, previous: str | None) -> None:
 
 def _follow_link(file: Path) -> Path:
     """Return the file that a path leads to. A link to a deleted file is itself replaced."""
-    return Path(os.path.realpath(file)) if os.path.exists(file) else file  # noqa: PTH110 - never raises
+    return Path(os.path.realpath(file)) if file.exists() else file
 
 
 @contextmanager

@@ -1,7 +1,5 @@
 """Delivers an emergency's new keys while other targets' keys are still being revoked."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The errors that end a service early although nothing has failed."""
 
-from __future__ import annotations
-
 from rotator.errors import ConfigurationError
 
 

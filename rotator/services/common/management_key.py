@@ -1,7 +1,5 @@
 """Recognizes rotator's own management key."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from rotator.core.keys.discovery import KeyLocation

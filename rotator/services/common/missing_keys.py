@@ -1,7 +1,5 @@
 """Tests served keys that the management key cannot see, and waits until deleted ones fail that test."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Finds the files through which another user could control a program that root runs."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Resolves the target, group and customer names in a request."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping
 from pathlib import Path

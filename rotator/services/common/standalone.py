@@ -1,7 +1,5 @@
 """Access to OpenRouter with only a management key: no configuration, no Vault, no audit file."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from copy import replace
 from pathlib import Path

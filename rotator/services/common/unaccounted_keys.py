@@ -1,7 +1,5 @@
 """Searches for unaccounted keys, for `status`, `rotate` and every command that revokes keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import replace

@@ -1,7 +1,5 @@
 """Expands a customer's id, such as ``acme``, to its target's name, such as ``customers/acme``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rotator.config import Config

@@ -1,7 +1,5 @@
 """Computes the temporary increases with which ``customer refill`` restores a period's limit."""
 
-from __future__ import annotations
-
 from copy import replace
 from math import inf
 

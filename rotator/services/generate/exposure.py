@@ -3,8 +3,6 @@
 That file cannot be private, because systemd chooses the service's user at each start.
 """
 
-from __future__ import annotations
-
 import re
 import stat
 from pathlib import Path

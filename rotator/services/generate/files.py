@@ -1,7 +1,5 @@
 """Generated files, and writing them into a directory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

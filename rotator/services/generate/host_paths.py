@@ -4,8 +4,6 @@
 or the protection of an old key.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from enum import Enum, auto

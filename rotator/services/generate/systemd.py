@@ -1,7 +1,5 @@
 """Fills in the systemd units and the admin wrapper, and checks that their sandbox permits it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import stat

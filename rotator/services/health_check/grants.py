@@ -1,7 +1,5 @@
 """The check of the management key's access level and grants."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import partial
 from itertools import chain

@@ -1,7 +1,5 @@
 """The check of the daily records of key ages, which cannot be made afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date, timedelta
 

@@ -1,7 +1,5 @@
 """Checks that the exceptions of the rule for unmanaged keys match keys of the account."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from rotator.core.formatting import format_names, quote_untrusted, short_hash

@@ -1,7 +1,5 @@
 """Warns about a restart or push command that may not work as a hook."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Bounds the shell commands that `add` analyzes. A hook in the configuration has no such limits."""
 
-from __future__ import annotations
-
 import re
 
 _MAX_CHARS = 8192

@@ -1,7 +1,5 @@
 """Finds what a Compose project needs, and a hook's command does not provide."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path

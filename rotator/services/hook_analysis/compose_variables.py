@@ -4,8 +4,6 @@ The files are read as text. Asking Compose would run a part of the hook before t
 confirmed it, and could fetch remote includes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence

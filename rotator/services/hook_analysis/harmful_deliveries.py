@@ -1,7 +1,5 @@
 """Refuses a delivery that would lose a value, reach another account or stop an application."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

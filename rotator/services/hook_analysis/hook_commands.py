@@ -3,8 +3,6 @@
 Only the shell knows what a script really does, so a refusal must name a way past a wrong guess.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -5,8 +5,6 @@ it does not know reads no input, and syntax that it does not know, such as `case
 here-document, ends the analysis. A script's file is never opened.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from enum import Flag, auto

@@ -1,7 +1,5 @@
 """The callbacks through which the search asks questions and reports its progress."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Imports keys from ``.env`` files into an embedded store, and writes a configuration for it."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -140,7 +138,7 @@ class _ImportPlan(Mutable):
 def validate_store_path(store: Path) -> None:
     """Raise `InvalidRequestError` if the store's directory can be neither used nor created."""
     existing = next(path for path in (store, *store.parents) if os.path.lexists(path))
-    if not os.path.isdir(existing):  # noqa: PTH112 - never raises
+    if not existing.is_dir():
         raise InvalidRequestError(
             f"{existing} is not a directory: --store takes the store's directory, as in "
             "`rotator init --store ~/.local/share/rotator .env`"

@@ -1,7 +1,5 @@
 """Finds the account's keys in ``.env`` files, and decides which secrets will hold them."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence

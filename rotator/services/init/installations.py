@@ -4,8 +4,6 @@ Vault has an installation's state only after its first run. Until then, only its
 shows that it exists.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds keys, masked keys and hashes in the input of ``leaked``. No I/O."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Collection

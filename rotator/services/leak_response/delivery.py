@@ -1,7 +1,5 @@
 """Finishes the deliveries of a leak response, and adds them to its results."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from copy import replace
 

@@ -1,7 +1,5 @@
 """Finds leaked keys in the known files of all targets, and says how to repair each file."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

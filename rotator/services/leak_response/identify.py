@@ -1,7 +1,5 @@
 """Identifies a leaked key: which target owns it, and whether it works. Changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from copy import replace
 from datetime import UTC, datetime
@@ -48,6 +46,8 @@ from rotator.services.leak_response.candidates import (
 from rotator.services.leak_response.scope import LeakScope
 from rotator.structs import Frozen
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
+lazy from rotator.adapters.audit.history import build_history_entries
+lazy from rotator.adapters.audit.reader import open_audit_history
 
 
 class UnidentifiedKeyError(Exception):
@@ -271,9 +271,6 @@ def _read_former_owners(audit_path: Path | None, hashes: Collection[str]) -> dic
     The result is by hash. It omits keys that the trail does not mention, and is empty if
     `audit_path` is None.
     """
-    from rotator.adapters.audit.history import build_history_entries
-    from rotator.adapters.audit.reader import open_audit_history
-
     if audit_path is None:
         return {}
     records = open_audit_history(audit_path, datetime.min.replace(tzinfo=UTC)).read_outcomes(

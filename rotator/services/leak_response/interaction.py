@@ -1,7 +1,5 @@
 """The confirmations that a leak response asks for, and the callbacks that report its progress."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 

@@ -1,7 +1,5 @@
 """Verifies that OpenRouter rejects a stopped key. A disable takes time to reach all its servers."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from copy import replace

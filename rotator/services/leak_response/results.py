@@ -1,7 +1,5 @@
 """The result of a leak response for each candidate in the input."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from rotator.core.keys.leak_response import LeakAssessment

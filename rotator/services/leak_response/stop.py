@@ -1,7 +1,5 @@
 """Stops one leaked key: replaces it where it is served, then disables or deletes it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import replace
 

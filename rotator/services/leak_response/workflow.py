@@ -1,7 +1,5 @@
 """The leak response for a whole input. A failure for one candidate does not hide the others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from copy import replace

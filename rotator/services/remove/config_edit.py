@@ -1,7 +1,5 @@
 """Removes a target from the text of the configuration, with the tables that only it needs."""
 
-from __future__ import annotations
-
 from rotator.config import Config, editor, toml_edit
 from rotator.services.add.settings import is_policy_shared
 from rotator.services.common.config_file import refuse_uneditable

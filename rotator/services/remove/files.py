@@ -1,7 +1,5 @@
 """Plans the removal of one file from a target that stays. Changes nothing."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
 from copy import replace

@@ -1,7 +1,5 @@
 """Decides whether the argument of `remove` names a target or one of the targets' files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path

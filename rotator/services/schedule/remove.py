@@ -1,7 +1,5 @@
 """Removes the schedule of a configuration, for ``rotator service remove``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path

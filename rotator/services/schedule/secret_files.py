@@ -1,7 +1,5 @@
 """Saves a secret in a private file, and makes a setting of the configuration refer to that file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -82,7 +80,7 @@ def ensure_applicable(edit: SecretEdit, config: Config) -> None:
     ensure_replaceable(config.source)
     for path in filter(None, (config.source, *config.backend.directories, config.audit.path)):
         # Runs belong to that owner, who cannot read a private file of root's.
-        if os.geteuid() == 0 and os.path.exists(path) and (owner := path.stat().st_uid):  # noqa: PTH110 - never raises
+        if os.geteuid() == 0 and path.exists() and (owner := path.stat().st_uid):
             raise ChangeRefusedError(
                 f"user {owner} owns {path}, and could not read a private file that root saves: run "
                 f"the command as that user, or set `{format_setting(edit.setting)}` manually; see "

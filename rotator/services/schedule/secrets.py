@@ -1,7 +1,5 @@
 """Deals with the secrets that a scheduled run lacks, because it has none of the shell's variables."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The operator's own access to OpenRouter, and how a configuration refers to it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from copy import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Writes the configuration and the files with its secrets. No existing file is overwritten."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Finds the missing permissions of the management key that matter to a configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from rotator.config import Config

@@ -1,7 +1,5 @@
 """Forecasts each day's scheduled rotations, and compares them with the daily write quota."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from datetime import date, timedelta

@@ -1,7 +1,5 @@
 """Another directory as the destination of a move. The copy is exact, with all versions."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

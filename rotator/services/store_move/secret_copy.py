@@ -1,7 +1,5 @@
 """Decides which versions of a secret to write to Vault. Nothing here has side effects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Secrets are written first, then the documents that refer to their versions, and 
 installation document. So an installation document in Vault means that the rest is verified.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial

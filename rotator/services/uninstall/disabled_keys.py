@@ -1,7 +1,5 @@
 """Enables the keys that the rule for unmanaged keys has disabled, because no later run will."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from rotator.core.formatting import short_hash

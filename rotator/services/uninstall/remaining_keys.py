@@ -1,7 +1,5 @@
 """Lists the keys that an uninstall leaves, so that an operator can manage them without rotator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from rotator.core.keys.marker import KeyMarker, parse_marker

@@ -4,8 +4,6 @@ An incident is a generator with three parts: the setup, the cause and the fix. T
 text that the log must contain.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -1,7 +1,5 @@
 """The alert rules, tested with promtool: each alert fires when it should, and not earlier."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

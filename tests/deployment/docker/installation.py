@@ -1,7 +1,5 @@
 """rotator in a container on Docker's engine, installed by following the guide."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The compose demo starts a real Vault, a simulated OpenRouter and rotator, and rotates keys."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """After one `rotator add`, a Compose application gets a working key after every change of key."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import pytest

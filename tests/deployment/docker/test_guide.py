@@ -1,7 +1,5 @@
 """The container guide on Docker's engine: every command runs, and does what the guide says."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The container image: its contents, that it builds reproducibly, and that it runs unprivileged."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

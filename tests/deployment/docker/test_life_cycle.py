@@ -1,7 +1,5 @@
 """Docker starts the daemon again after a crash and after a reboot, also after a reload."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The image also runs under Podman, which the container guide offers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

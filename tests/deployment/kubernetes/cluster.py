@@ -4,8 +4,6 @@ kube-proxy and DNS do not run, and the bridge plugin enforces no network policy.
 cgroup controllers, so memory limits have no effect.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from ipaddress import ip_interface

@@ -1,7 +1,5 @@
 """The cluster that all Kubernetes tests share."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """rotator in a cluster, installed by following the guide."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

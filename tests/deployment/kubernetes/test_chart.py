@@ -1,7 +1,5 @@
 """The rendered Helm chart is valid, hardened, and consistent with the rest of the project."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

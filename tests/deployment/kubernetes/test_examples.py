@@ -3,8 +3,6 @@
 The CRDs are extracts of the published ones: see `tests/support/schemas/extract.py`.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The Kubernetes guide, followed verbatim on a real cluster, and the resulting pod."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

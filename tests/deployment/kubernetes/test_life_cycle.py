@@ -1,7 +1,5 @@
 """What happens to a deployment after its installation, while an application uses its key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

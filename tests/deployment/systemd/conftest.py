@@ -1,7 +1,5 @@
 """One systemd machine for all tests in this directory, set up by following the guide."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 Because of the shared network, it reaches the tests' servers at their loopback addresses.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The systemd example: a service gets its key from systemd, and restarts when the key changes."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import tomllib

@@ -3,8 +3,6 @@
 Both tests are in one file, so that they run on the same worker and share its booted machine.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Each test follows a new user, who has an application, a wheel and the management
 days in the past, so that the key is due when the scheduler starts a run today.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The service in a booted systemd: start, reload, signals, crashes, stops, credentials, logs."""
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

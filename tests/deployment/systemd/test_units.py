@@ -1,7 +1,5 @@
 """Static checks of the unit files, which need no booted machine."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -3,8 +3,6 @@
 Most tests replace rotator with a shell script, because they examine what reaches the program.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The shipped systemd units, and the settings that they share."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.paths import ROOT

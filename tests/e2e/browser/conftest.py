@@ -1,7 +1,5 @@
 """A headless Chromium for the browser tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

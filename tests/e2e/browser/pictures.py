@@ -5,8 +5,6 @@ real planner, because a running daemon would need weeks to have keys of these ag
 that of ``rotator sandbox --sample-spending``.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import textwrap

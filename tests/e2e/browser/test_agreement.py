@@ -1,7 +1,5 @@
 """The status page of a real daemon says what `status` and `spend` say."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta

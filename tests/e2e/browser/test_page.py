@@ -1,7 +1,5 @@
 """The status page in a real browser: no CSP violation, console message or horizontal scrolling."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import timedelta

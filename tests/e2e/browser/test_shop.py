@@ -1,7 +1,5 @@
 """The example shop in a real browser, from a customer's point of view."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Serve the status page, and open it in a browser window."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Replacing a key in an application's file changes nothing but the key's bytes."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

@@ -1,7 +1,5 @@
 """The notifier's patches to apprise and requests take effect, and keep deliveries separate."""
 
-from __future__ import annotations
-
 import logging
 import re
 import socket

@@ -1,7 +1,5 @@
 """A long-running client trusts an authority that is added to the system's trust store."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import closing
 from pathlib import Path

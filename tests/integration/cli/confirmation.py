@@ -1,7 +1,5 @@
 """Run a command that asks for confirmation on a terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 

@@ -1,7 +1,5 @@
 """A user who runs `rotator add` in a new home directory."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Capture what a command prints on a terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

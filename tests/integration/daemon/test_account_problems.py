@@ -1,7 +1,5 @@
 """Every kind of account problem, found by the daemon and by a single run, and the views that show it."""
 
-from __future__ import annotations
-
 import hashlib
 import html
 import re

@@ -1,7 +1,5 @@
 """How often the daemon lists the account's keys."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import cast

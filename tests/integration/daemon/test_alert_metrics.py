@@ -1,7 +1,5 @@
 """The metrics that alerts read last as long as their problem. The deployment tests add the rules."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A daemon applies the edit of `add` or `remove`, and no other edit."""
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A daemon that sees the keys of a running self-test neither reports nor changes them."""
 
-from __future__ import annotations
-
 import logging
 
 from rotator.engine.selftest.throwaway import ThrowawayKeys

@@ -1,7 +1,5 @@
 """Alerts for low or exhausted account credits, and for spend anomalies."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from math import inf
 

@@ -5,8 +5,6 @@ rotator's code. Commands are compared with it while changes of the list are stil
 with the status page and the metrics after a daemon has applied those changes.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections import Counter

@@ -5,8 +5,6 @@ requests are rejected and why, without using rotator's code. The views are compa
 daemon has repaired anything, after its resync, and after a pass without a key listing.
 """
 
-from __future__ import annotations
-
 import hashlib
 import html
 import json

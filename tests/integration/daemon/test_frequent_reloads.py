@@ -1,7 +1,5 @@
 """A script may edit the configuration every second, so a reload resets and repeats little."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """``rotator run`` with ``[http]``: probes, metrics and the status page of a running daemon."""
 
-from __future__ import annotations
-
 import socket
 
 import httpx

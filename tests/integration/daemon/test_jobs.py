@@ -1,7 +1,5 @@
 """The watchdog's activity tracking, background jobs, and timers."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A daemon shows what commands change in a ledger, without polling every ledger."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

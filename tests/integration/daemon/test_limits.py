@@ -1,7 +1,5 @@
 """Spending limits end to end: the daemon disables a key over its limit and enables it again."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced

@@ -1,7 +1,5 @@
 """The JSON log has fields for filters, which the other formats do not show."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """The daemon's main loop, in process against the sandbox: when it reconciles and what it calls."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """An old key is looked up only if it may no longer work, and the page then keeps saying so."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.daemon.harness import running, wait_until_resynced, web_views

@@ -3,8 +3,6 @@
 One daemon runs on its own timers. `PAGE_SEEDS=FIRST:COUNT` runs other seeds.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

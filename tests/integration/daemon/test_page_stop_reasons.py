@@ -1,7 +1,5 @@
 """The status page explains a locked suspension, whatever the customer list says."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.daemon.harness import running, wait_until_resynced, web_views

@@ -1,7 +1,5 @@
 """A plan's new limit reaches its customers on reload, without waiting for the next key listing."""
 
-from __future__ import annotations
-
 from rotator.engine.reconcile import ReconcileReport
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.daemon.harness import running, wait_until_reconciled, wait_until_resynced

@@ -1,7 +1,5 @@
 """Reloading the configuration atomically, and requests to rotate all targets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A daemon that has not been reloaded does not undo `rotator add --limit none`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.daemon.harness import running, wait_until_reconciled, wait_until_resynced

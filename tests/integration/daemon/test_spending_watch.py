@@ -1,7 +1,5 @@
 """What the daemon collects about the whole account for its status page, and when."""
 
-from __future__ import annotations
-
 import re
 from contextlib import contextmanager
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Notifications to systemd (sd_notify), over a real datagram socket."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A threshold hook, from the configuration to the backend's receiver."""
 
-from __future__ import annotations
-
 import hmac
 import json
 import threading

@@ -1,7 +1,5 @@
 """Each list of destinations has its own record of sent alerts."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.adapters.notify import Notifier

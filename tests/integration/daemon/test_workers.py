@@ -1,7 +1,5 @@
 """The worker pool serializes work per target, runs urgent work first and isolates failures."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from functools import partial

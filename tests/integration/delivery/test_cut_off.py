@@ -1,7 +1,5 @@
 """The disabling of an old key that an application may still need is an incident."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 from hashlib import sha256

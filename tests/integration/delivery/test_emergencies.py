@@ -1,7 +1,5 @@
 """An emergency's deliveries neither wait for other targets, nor delay their revocations."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from copy import replace
 

@@ -1,7 +1,5 @@
 """A broken application does not keep a key from the others, and the output says what ran."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

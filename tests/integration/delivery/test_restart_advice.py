@@ -1,7 +1,5 @@
 """After a revocation, the output says what ends the application's outage."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.scenarios.application import NAME

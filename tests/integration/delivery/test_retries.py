@@ -1,7 +1,5 @@
 """Each attempt of a delivery may restart an application, so the attempts are limited."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

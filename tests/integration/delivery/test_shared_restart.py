@@ -1,7 +1,5 @@
 """Files in several directories can belong to one service, whose restarts systemd counts."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.adapters.clock import SystemClock

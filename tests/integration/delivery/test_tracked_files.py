@@ -1,7 +1,5 @@
 """A routine delivery writes no key into a file that git tracks, but cuts no application off."""
 
-from __future__ import annotations
-
 import subprocess
 from datetime import timedelta
 

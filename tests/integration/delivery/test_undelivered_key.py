@@ -1,7 +1,5 @@
 """A target collects no keys while its delivery reaches nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.scenarios.application import NAME

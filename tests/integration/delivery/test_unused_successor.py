@@ -1,7 +1,5 @@
 """If a served key is revoked in use, and no newer key spends, the application may be failing."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

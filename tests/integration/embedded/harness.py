@@ -1,7 +1,5 @@
 """Run commands on the embedded store, and change its state and clock."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import UTC, datetime
 

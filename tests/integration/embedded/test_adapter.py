@@ -1,7 +1,5 @@
 """The embedded store's files and database under crashes, races, edits and replacements."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sqlite3

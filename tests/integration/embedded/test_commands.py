@@ -1,7 +1,5 @@
 """Commands work on the embedded store as they do on Vault."""
 
-from __future__ import annotations
-
 
 def test_a_key_is_created_rotated_and_rolled_back_without_vault(embedded):
     assert embedded.call("run", "--once").exit_code == 0

@@ -1,7 +1,5 @@
 """The daemon and its hooks on the embedded store."""
 
-from __future__ import annotations
-
 import json
 from urllib.request import urlopen
 

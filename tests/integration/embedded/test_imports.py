@@ -1,7 +1,5 @@
 """Imports cost start-up time and memory, so a command does without those that it does not need."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Each incident is audited, sent as a notification and shown by `status`, also without a daemon."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

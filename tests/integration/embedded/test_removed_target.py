@@ -1,7 +1,5 @@
 """The file of a target that was removed from the configuration stays deleted."""
 
-from __future__ import annotations
-
 from tests.integration.embedded.harness import run
 
 

@@ -1,7 +1,5 @@
 """Commands on one target search the embedded store, and read only the targets that share a key."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A setup that cannot work on the embedded store is refused before any change."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.customers import changes as customer_changes

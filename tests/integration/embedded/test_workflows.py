@@ -1,7 +1,5 @@
 """Every workflow works on the embedded store, also if the store or the clock fails."""
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

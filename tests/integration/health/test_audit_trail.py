@@ -1,7 +1,5 @@
 """An audit trail that passes its check, but rejects writes, as after a disk quota is exceeded."""
 
-from __future__ import annotations
-
 import errno
 import os
 from itertools import count

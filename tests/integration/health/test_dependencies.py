@@ -1,7 +1,5 @@
 """Breaks each thing that rotator depends on while nothing is due. rotator must not stay silent."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from functools import partial
 from unittest import mock

@@ -1,7 +1,5 @@
 """A healthy installation sends nothing, despite single failed requests and time asleep."""
 
-from __future__ import annotations
-
 import random
 from itertools import count
 

@@ -1,7 +1,5 @@
 """A guardrail's budget holds across rotations, and is an outage once it is spent."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Another key's small budget does not cost a lookup for each application in each run."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from copy import replace
 from datetime import timedelta

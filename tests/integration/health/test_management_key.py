@@ -1,7 +1,5 @@
 """What operators are told before and after the management key stops working."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL

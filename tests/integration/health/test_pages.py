@@ -1,7 +1,5 @@
 """An application's outage pages once and in time, from the daemon and from scheduled runs."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.health.harness import MODES, STEP

@@ -1,7 +1,5 @@
 """A deployment's `rotator rotate` between scheduled runs hides no failure of an old key's step."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

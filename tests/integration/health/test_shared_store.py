@@ -1,7 +1,5 @@
 """Processes that share a store neither hide each other's failures nor leave them open."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.health.harness import HOUR

@@ -1,7 +1,5 @@
 """A target that never spends is reported if its application seems to use an unmanaged key."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.engine.observation.key_listing import list_account_keys

@@ -1,7 +1,5 @@
 """A workspace-wide budget policy is an outage once a served key has spent it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """The manual's handover between two installations, on a real Vault with the printed policies."""
 
-from __future__ import annotations
-
 import re
 import uuid
 

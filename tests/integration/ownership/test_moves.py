@@ -1,7 +1,5 @@
 """What rotator says and spares after a secret, an account or an installation has changed."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """No write of a copy reaches the original's keys, except for a leak and a `keys` command."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The health check, called without the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.common.connection import Caller

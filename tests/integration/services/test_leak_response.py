@@ -1,7 +1,5 @@
 """The leak response service, called without the command line."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Manual rotation, called without the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.common.connection import Caller

@@ -1,7 +1,5 @@
 """The status query, called without the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.model.actions import RotateKey

@@ -1,7 +1,5 @@
 """The suspension service, called without the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.model.outcome import ResultCode

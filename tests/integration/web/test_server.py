@@ -1,7 +1,5 @@
 """The server over real sockets: limits, slow clients, an address in use."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Start a daemon with its HTTP server, and send requests to it."""
 
-from __future__ import annotations
-
 import re
 import urllib.error
 import urllib.request

@@ -1,7 +1,5 @@
 """A daemon whose own timers fire on the stand's clock, which only `wait` and sleeps advance."""
 
-from __future__ import annotations
-
 import html
 import re
 import threading

@@ -1,7 +1,5 @@
 """Run the commands that the documentation shows."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Load the programs in examples/, and rotate a key while they run."""
 
-from __future__ import annotations
-
 import importlib.util
 import subprocess
 from collections.abc import Callable, Iterator, Mapping

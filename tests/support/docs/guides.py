@@ -1,7 +1,5 @@
 """Run the commands of an installation guide block by block, as a reader would."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

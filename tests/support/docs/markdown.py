@@ -1,7 +1,5 @@
 """Extract code blocks, prose and tables from the pages of the documentation."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the generators of sample output and the README's tests must agree on."""
 
-from __future__ import annotations
-
 _CHAIN_FIELDS = ("chain", "seq", "prev")
 _ROTATION_STEPS = ("created key", "now serves", "grace period", "disabled key", "deleted old key")
 

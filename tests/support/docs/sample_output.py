@@ -1,7 +1,5 @@
 """Record what commands print on a terminal, and keep it in the marked blocks of a page."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """The sign-up example, running against a stand."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

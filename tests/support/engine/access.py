@@ -1,7 +1,5 @@
 """Suspend, end or resume a target of the engine harness."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Engine harnesses whose key has guardrails, policies, tags and allowlists."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

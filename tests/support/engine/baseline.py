@@ -1,7 +1,5 @@
 """The fault-free baseline run, into whose calls the fault table injects faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 from functools import cache

@@ -1,7 +1,5 @@
 """The engine's harness for a target with `files` and hooks, and the faults of its deliveries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import replace
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ Vault), return wrong data (the keys of another account), or be an out-of-band ch
 (an operator deletes the ledger or overwrites the field).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ every port call. It runs one main process. Further processes can run while the m
 stalled in a slow call.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from copy import replace

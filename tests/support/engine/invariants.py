@@ -4,8 +4,6 @@ It reads the state of the fakes directly, so it is independent of injected fault
 process has cached.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """An account in which several processes apply the rule for unmanaged keys."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The scenarios and mutations for the rule for unmanaged keys, which `mutants.py` pairs."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

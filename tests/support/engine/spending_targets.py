@@ -1,7 +1,5 @@
 """Targets with each kind of limit, and how much their applications try to spend."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A simulated process that polls the key listing."""
 
-from __future__ import annotations
-
 from rotator.core.model.snapshot import Snapshot
 from rotator.engine.observation.key_watch import observe_with_listing, poll_key_listing
 from rotator.engine.reconcile import ReconcileReport, reconcile

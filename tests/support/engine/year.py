@@ -1,7 +1,5 @@
 """Simulates months of spending, rotations and daemon crashes on the sandbox's account."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An in-memory audit trail that outlives the simulated processes that write to it."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field

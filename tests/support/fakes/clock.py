@@ -1,7 +1,5 @@
 """A clock that advances only when a test advances it or the code under test sleeps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Fault injection: every port call of a simulated process passes through one `Faults`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A `KeyIssuer` over the sandbox's simulated OpenRouter account, without HTTP."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

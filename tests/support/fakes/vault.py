@@ -1,7 +1,5 @@
 """An in-memory Vault KV v2 for secrets and ledgers, with versions and check-and-set."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Interceptors for a `Proxy` that make one Vault server behave like a cluster."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterable

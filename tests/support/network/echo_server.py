@@ -1,7 +1,5 @@
 """rotator's web server with an application that echoes requests, and a raw client."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Raw TCP server on loopback that sends exactly the bytes that a test specifies."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Network obstacles on loopback: a proxy, a private CA, a silent port and a closed port."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

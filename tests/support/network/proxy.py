@@ -5,8 +5,6 @@ can set `Proxy.meddle` to an interceptor, for example to kill a process, to resp
 server, or to corrupt the server's response.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import http.client

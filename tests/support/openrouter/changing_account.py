@@ -1,7 +1,5 @@
 """An account whose keys change between the pages of a listing."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A scripted stand-in for OpenRouter that sends prepared replies and records the requests."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

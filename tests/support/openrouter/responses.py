@@ -1,7 +1,5 @@
 """A sample key in the format of OpenRouter's API, and responses for a mock transport."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 real Vault cannot be changed, so a proxy rewrites the timestamps in its responses.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from datetime import UTC, datetime, timedelta

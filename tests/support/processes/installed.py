@@ -1,7 +1,5 @@
 """Builds the package, and installs it into a new virtual environment as a user would."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

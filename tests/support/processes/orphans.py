@@ -1,7 +1,5 @@
 """Watch an installation for orphaned keys while rotator's processes run."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Pause a daemon with SIGSTOP, to simulate a frozen virtual machine."""
 
-from __future__ import annotations
-
 import fcntl
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One release leaves a target in each lifecycle stage, so that another release can take over."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """What each release stored in Vault and in the embedded store, from `compatibility/fixtures/release-VERSION/`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sqlite3

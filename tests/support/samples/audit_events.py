@@ -1,7 +1,5 @@
 """Sample events and helpers shared by the audit trail tests."""
 
-from __future__ import annotations
-
 import io
 import json
 from copy import replace

@@ -1,7 +1,5 @@
 """Valid configurations for tests to vary."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from rotator.config import Config, parse

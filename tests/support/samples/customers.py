@@ -1,7 +1,5 @@
 """A customer group, sample customer lists, and their synchronization."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The daemon's view of an account that has the sandbox's sample spending."""
 
-from __future__ import annotations
-
 import random
 from datetime import timedelta
 

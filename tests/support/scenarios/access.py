@@ -1,7 +1,5 @@
 """Custom management keys for the sandbox's `account.access`."""
 
-from __future__ import annotations
-
 from rotator.sandbox.openrouter import Resource
 from tests.support.docs.markdown import part
 

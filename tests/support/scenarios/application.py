@@ -1,7 +1,5 @@
 """An application that has its key in its own files, and the target that keeps them up to date."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Customer groups for a stand: their configuration, customer list and keys."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.stand import FIELD, Stand

@@ -1,7 +1,5 @@
 """OpenRouter as others have measured it. `Deviations` names the sources."""
 
-from __future__ import annotations
-
 from rotator.sandbox.openrouter import Deviations
 
 

@@ -1,7 +1,5 @@
 """A business whose customers had keys before rotator, and the import that takes them over."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 

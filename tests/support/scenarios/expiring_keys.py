@@ -1,7 +1,5 @@
 """Serve a key that expires, and check what rotator reports about it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """An OpenRouter whose `last_used_at` ignores free requests, so that only the activity has them."""
 
-from __future__ import annotations
-
 
 class FreeRequests:
     """Sends free requests, and records the hashes of the keys whose activity rotator reads."""

@@ -1,7 +1,5 @@
 """An application whose key has no limit, but a guardrail with a budget of $50 a month."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from rotator.sandbox.openrouter import ApiError

@@ -1,7 +1,5 @@
 """Adopt and replace a key that has guardrail policies and tags."""
 
-from __future__ import annotations
-
 from tests.support.stand import Stand
 
 TAGS = [{"key": "team", "value": "search"}, {"key": "production", "value": None}]

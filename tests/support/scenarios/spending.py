@@ -1,7 +1,5 @@
 """The spending period that the documentation's samples show, and the rows of `spend --by key`."""
 
-from __future__ import annotations
-
 import csv
 import io
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Keys that were created in OpenRouter's console, and the setting that monitors them."""
 
-from __future__ import annotations
-
 from tests.support.stand import Stand
 
 

@@ -1,7 +1,5 @@
 """A target whose application uses another key than the one that rotator has created."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from tests.support.embedded import EmbeddedStand

@@ -10,8 +10,6 @@ The operators' extract has only the fields that `examples/kubernetes/` uses, and
 Refresh it when an example starts to use another field.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

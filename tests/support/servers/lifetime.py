@@ -1,7 +1,5 @@
 """Starting and stopping the real servers that tests use."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import Self
 

@@ -1,7 +1,5 @@
 """`VaultCluster` keeps its data and its address across a restart, as the chaos tests require."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

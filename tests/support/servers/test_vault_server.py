@@ -1,7 +1,5 @@
 """`VaultServer` behaves as the other tests assume."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import hvac

@@ -4,8 +4,6 @@ Unlike with the development server in `vault_server`, stored data survives a res
 after SIGKILL. `VaultCluster` unseals each node that it starts, with the cluster's only unseal key.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

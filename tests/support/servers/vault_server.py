@@ -4,8 +4,6 @@ Development mode mounts a KV version 2 engine at ``secret/`` and starts unsealed
 when it stops.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

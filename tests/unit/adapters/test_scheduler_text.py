@@ -1,7 +1,5 @@
 """Units, property lists and crontab lines keep every path as it is."""
 
-from __future__ import annotations
-
 import plistlib
 import re
 import subprocess

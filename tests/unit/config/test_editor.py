@@ -1,7 +1,5 @@
 """Edits of a configuration's text change one setting, and no comment or layout."""
 
-from __future__ import annotations
-
 import tomllib
 
 import pytest

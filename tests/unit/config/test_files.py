@@ -1,7 +1,5 @@
 """Files that would block the process or exhaust its memory are rejected immediately."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

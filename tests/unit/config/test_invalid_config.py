@@ -1,7 +1,5 @@
 """Invalid configurations are rejected with a location and a remedy, without showing secrets."""
 
-from __future__ import annotations
-
 import re
 import traceback
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Keywords in the configuration are accepted in any letter case."""
 
-from __future__ import annotations
-
 import re
 from copy import replace
 

@@ -1,7 +1,5 @@
 """Customer plans, and groups that share a customer list, in the configuration."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.customers.group import CustomerPlan

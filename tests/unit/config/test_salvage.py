@@ -1,7 +1,5 @@
 """The valid part of an invalid configuration never has defaults in place of the user's settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Resolving secret references, and errors that never show a secret's content."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Mapping
 from pathlib import Path

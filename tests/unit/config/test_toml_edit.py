@@ -1,7 +1,5 @@
 """The TOML setter changes one value in any of TOML's forms, and keeps the rest of the text."""
 
-from __future__ import annotations
-
 import tomllib
 
 import pytest

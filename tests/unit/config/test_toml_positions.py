@@ -1,7 +1,5 @@
 """Finding the line of every key and array element in a TOML document."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A schedule can be typed as people type it."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs the core tests in an unusual local time zone."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

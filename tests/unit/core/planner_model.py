@@ -5,8 +5,6 @@ knows what the planner can only infer: when each key was last served, and what a
 `World.execute` checks each action against that knowledge, and not against the ledger.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import replace
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Only rotator's own commands in a notification are exempt from the escaping."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.chat_text import escape_mentions_and_links

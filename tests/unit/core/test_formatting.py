@@ -1,7 +1,5 @@
 """Formatting timestamps, durations, money and limits."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta, timezone
 from math import inf
 

@@ -1,7 +1,5 @@
 """Key name markers, reason codes, and the backoff after a failure."""
 
-from __future__ import annotations
-
 import re
 from copy import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The group and customer id in a target's name."""
 
-from __future__ import annotations
-
 from rotator.core.target import CustomerRef, RotationPolicy, SecretRef, Target, parse_customer_ref
 
 SECRET = SecretRef("secret/app", "key")

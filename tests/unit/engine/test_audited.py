@@ -1,7 +1,5 @@
 """`run_audited`: the order of intent, precondition, call and outcome, and error handling."""
 
-from __future__ import annotations
-
 import contextlib
 from datetime import timedelta
 from typing import NoReturn

@@ -1,7 +1,5 @@
 """Work that is deferred by the write queue, a 429 pause or a shutdown does not count as failed."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

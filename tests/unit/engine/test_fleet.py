@@ -1,7 +1,5 @@
 """The indexes and caches that the workers of a process share."""
 
-from __future__ import annotations
-
 from rotator.core.keys.model import KeyLimit
 from rotator.engine.fleet.caches import SingleFlight
 from rotator.engine.fleet.key_index import KeyIndex

@@ -4,8 +4,6 @@ Every intent precedes its call, every outcome follows it, and each names its ope
 key. The expected traces are in ``golden_traces.txt``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from datetime import timedelta

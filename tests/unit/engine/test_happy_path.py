@@ -1,7 +1,5 @@
 """A key's lifecycle without faults, and the number of calls that it takes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import timedelta
 

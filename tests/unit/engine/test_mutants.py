@@ -4,8 +4,6 @@ The same scenario passes without the bug. The planner's own assertions are disab
 the invariant checker alone must catch the bug.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What is stored about the keys that belong to no target: when, for how long, and how much."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

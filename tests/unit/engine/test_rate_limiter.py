@@ -1,7 +1,5 @@
 """The write rate limiter: spacing, pauses after a 429, priorities, the daily quota and shutdown."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """How a reconcile reports failures, and what it passes on to the next reconcile."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

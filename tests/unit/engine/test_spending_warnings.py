@@ -1,7 +1,5 @@
 """Each spending threshold is reported once per period, across rotations, resets and restarts."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """``leaked`` finds every key in its input, in each encoding in which keys leak."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

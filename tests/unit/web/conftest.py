@@ -1,7 +1,5 @@
 """A clock set to the time that the sample fleets are built around."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.fakes.clock import FakeClock

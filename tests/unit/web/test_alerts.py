@@ -1,7 +1,5 @@
 """The alert rules, the runbook and the dashboard match the exported metrics."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

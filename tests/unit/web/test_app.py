@@ -1,7 +1,5 @@
 """Routing and access control for the probes, the metrics and the status page."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Every kind of problem reaches the daemon's views: the metric, the page and the systemd status."""
 
-from __future__ import annotations
-
 import html
 import re
 

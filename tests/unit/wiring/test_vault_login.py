@@ -1,7 +1,5 @@
 """Building a Vault login from ``vault.auth``, and detecting credentials that change at runtime."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

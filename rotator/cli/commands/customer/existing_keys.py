@@ -1,7 +1,5 @@
 """Prints what ``customer import --key-column`` means for the customers' existing keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rotator.cli.output import echo, warn

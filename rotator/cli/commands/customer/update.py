@@ -1,7 +1,5 @@
 """Calls the services that update and suspend customers, and prints their results."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import replace

@@ -1,7 +1,5 @@
 """The terminal of ``init``: the progress of the search for keys, and the questions."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence

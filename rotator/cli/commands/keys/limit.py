@@ -1,7 +1,5 @@
 """``rotator keys limit``: change one unmanaged key's limit, or the rule for all of them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from math import inf

@@ -1,7 +1,5 @@
 """The prompts and progress messages of ``leaked``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

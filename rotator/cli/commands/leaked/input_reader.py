@@ -1,7 +1,5 @@
 """Reads the whole input of ``leaked``, from a pipe, a file or a paste, without showing it."""
 
-from __future__ import annotations
-
 import os
 import select
 import sys

@@ -1,7 +1,5 @@
 """The output of ``leaked`` for operators and for scripts, and its exit codes."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

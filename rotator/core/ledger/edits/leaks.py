@@ -1,7 +1,5 @@
 """Edits that mark keys as leaked, or clear that mark."""
 
-from __future__ import annotations
-
 from copy import replace
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Fixtures: an audit trail in a temporary file, and a clock that advances on every read."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Damaged events at the end of an audit file are saved or kept, and fail the verification."""
 
-from __future__ import annotations
-
 import json
 import stat
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """In an emergency, an audit file that fails for 3 seconds is replaced by a fallback chain."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

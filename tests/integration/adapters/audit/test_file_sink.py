@@ -1,7 +1,5 @@
 """The audit file sink: durability, concurrent writers, log rotation, torn lines and full disks."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

@@ -1,7 +1,5 @@
 """Encoding of audit events: one canonical line each, with text escaped and secrets redacted."""
 
-from __future__ import annotations
-
 import json
 import math
 from copy import replace

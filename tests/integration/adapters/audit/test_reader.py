@@ -1,7 +1,5 @@
 """Reading audit events from a given time on, across rotated and compressed files."""
 
-from __future__ import annotations
-
 import gzip
 import lzma
 from collections.abc import Callable

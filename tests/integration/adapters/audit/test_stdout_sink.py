@@ -1,7 +1,5 @@
 """The audit sink that writes to standard output."""
 
-from __future__ import annotations
-
 import fcntl
 import io
 import os

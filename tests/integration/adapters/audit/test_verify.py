@@ -1,7 +1,5 @@
 """Audit verification locates every kind of tampering, and does not mistake a crash for it."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

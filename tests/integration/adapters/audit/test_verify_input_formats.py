@@ -1,7 +1,5 @@
 """`audit verify` reads a trail as log collectors and editors save it, or fails and names the cause."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The operational log: its formats, its redaction, and that logging never breaks the program."""
 
-from __future__ import annotations
-
 import fcntl
 import io
 import json

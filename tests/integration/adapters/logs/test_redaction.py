@@ -1,7 +1,5 @@
 """Redaction masks credentials, and keeps hashes and other diagnostic text readable."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import string

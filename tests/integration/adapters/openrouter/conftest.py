@@ -1,7 +1,5 @@
 """Fixtures for testing the OpenRouter adapter against a scripted server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Threads that share a client reuse its connections, and never close each other's."""
 
-from __future__ import annotations
-
 import select
 import threading
 from collections.abc import Iterator

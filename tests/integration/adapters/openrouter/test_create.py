@@ -1,7 +1,5 @@
 """Creating a key, which is the only call that is never retried."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from concurrent.futures import ThreadPoolExecutor

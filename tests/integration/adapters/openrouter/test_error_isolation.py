@@ -1,7 +1,5 @@
 """The adapter returns only rotator's own values and errors, without httpx objects or secrets."""
 
-from __future__ import annotations
-
 import json
 import logging
 import traceback

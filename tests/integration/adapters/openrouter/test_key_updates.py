@@ -1,7 +1,5 @@
 """Disabling, enabling and deleting keys: retries, and the read after an unclear response."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Paginated listings of keys and workspaces, which are either complete or fail."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import httpx

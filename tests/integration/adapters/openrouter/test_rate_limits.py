@@ -1,7 +1,5 @@
 """Reading the retry delay from a 429 response."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

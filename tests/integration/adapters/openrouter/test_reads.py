@@ -1,7 +1,5 @@
 """Looking up a key by its hash, a key's own metadata (`whoami`), and the account's credits."""
 
-from __future__ import annotations
-
 import logging
 from datetime import UTC, datetime
 from typing import Any

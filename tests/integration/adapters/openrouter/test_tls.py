@@ -1,7 +1,5 @@
 """The adapter over TLS, with a certificate (``loopback.pem``) that is not trusted by default."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from datetime import timedelta

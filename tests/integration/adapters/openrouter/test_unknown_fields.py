@@ -1,7 +1,5 @@
 """Deciding which unknown key fields count as settings that a rotation would lose."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.adapters.openrouter.attachments import uses_key_name

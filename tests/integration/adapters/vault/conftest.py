@@ -1,7 +1,5 @@
 """Fixtures for testing the Vault adapter against a scripted server and against a real Vault."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 

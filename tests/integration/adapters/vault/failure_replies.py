@@ -1,7 +1,5 @@
 """Vault's failure responses, grouped by what a client can conclude from them."""
 
-from __future__ import annotations
-
 from rotator.errors import (
     CheckAndSetConflictError,
     MissingMountError,

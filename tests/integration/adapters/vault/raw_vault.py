@@ -1,7 +1,5 @@
 """A scripted stand-in for Vault: a loopback server whose replies a test can set byte by byte."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

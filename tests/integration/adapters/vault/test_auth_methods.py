@@ -1,7 +1,5 @@
 """Each auth method against a real Vault: the credentials sent, and how rejections are handled."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Several Vault nodes behind one address, some of which are sealed or lagging."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The transport to Vault: TLS, proxies, concurrency, library exceptions and arbitrary responses."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import socket

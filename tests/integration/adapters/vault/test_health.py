@@ -1,7 +1,5 @@
 """Vault's health endpoint, and the behavior of a sealed Vault."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import hvac

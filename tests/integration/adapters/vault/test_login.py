@@ -1,7 +1,5 @@
 """Logging in to Vault, renewing the token, and interpreting a 403."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A request that a rate limit quota rejects is repeated, for a few seconds at most."""
 
-from __future__ import annotations
-
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

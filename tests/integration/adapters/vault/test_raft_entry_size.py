@@ -1,7 +1,5 @@
 """A Vault with Raft storage, whose size limit the development server lacks, accepts each part."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.secret_size import split_into_chunks

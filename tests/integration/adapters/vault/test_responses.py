@@ -1,7 +1,5 @@
 """How the adapter interprets responses from Vault or a proxy, and missing responses."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

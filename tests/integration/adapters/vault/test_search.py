@@ -1,7 +1,5 @@
 """Searching KV engines with a token that has limited capabilities."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Tokens and values never reach errors, logs or other hosts, and the environment is ignored."""
 
-from __future__ import annotations
-
 import gc
 import json
 import logging

@@ -1,7 +1,5 @@
 """What `add` sets up works on both types of account, whatever their optional routes answer."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from unittest.mock import patch

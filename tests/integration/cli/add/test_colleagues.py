@@ -1,7 +1,5 @@
 """Two users of one account, who both run ``rotator add`` before either has rotated a key."""
 
-from __future__ import annotations
-
 
 def test_the_warning_about_their_common_instance_name_says_how_to_end_it(user, instant_sleep):
     home = user.write("colleague/shop/.env", user.create_key()).parents[1]

@@ -1,7 +1,5 @@
 """`add` refuses a command that belongs in a script. A hook in the configuration has no limit."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

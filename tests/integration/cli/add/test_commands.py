@@ -1,7 +1,5 @@
 """A broken restart command is found on the day on which it is added."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

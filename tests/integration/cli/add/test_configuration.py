@@ -1,7 +1,5 @@
 """`add` edits a configuration that the operator wrote, in any of TOML's forms."""
 
-from __future__ import annotations
-
 import shutil
 import tomllib
 

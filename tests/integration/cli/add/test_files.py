@@ -1,7 +1,5 @@
 """``rotator add FILE``: from an application's own file to a delivered key."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

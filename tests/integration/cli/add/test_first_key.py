@@ -1,7 +1,5 @@
 """`rotator add` with a Vault secret that has no key, as for a new service."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """Every path in the configuration may start with ``~/``."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """``rotator add --limit none`` removes a limit from the configuration and from the keys."""
 
-from __future__ import annotations
-
 import tomllib
 
 import pytest

@@ -1,7 +1,5 @@
 """Each way to lose state, crossed with each command that must survive it."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """``rotator add`` for an application that has moved, and the directory in which a hook runs."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.config import load

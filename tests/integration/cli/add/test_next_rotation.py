@@ -1,7 +1,5 @@
 """The rotation that `add` or `remove` previews is the one that `status` shows afterwards."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import datetime, timedelta

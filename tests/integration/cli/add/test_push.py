@@ -1,7 +1,5 @@
 """``rotator add --push``: keys that cannot be read back, and the key that the first one replaces."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """A new lifetime limit reaches the served key, and warnings follow the limit that is in force."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`add` refuses a command or a limit that would do harm, and its advice leads to a working setup."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """``rotator add --every --limit --limit-reset``: the settings of one target."""
 
-from __future__ import annotations
-
 import tomllib
 from copy import replace
 from datetime import timedelta

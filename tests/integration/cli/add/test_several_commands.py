@@ -1,7 +1,5 @@
 """`rotator add` with a repeated `--push` or `--restart`."""
 
-from __future__ import annotations
-
 import tomllib
 
 import pytest

@@ -1,7 +1,5 @@
 """`status` and the commands that revoke name other working keys in a target's files."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from unittest.mock import patch

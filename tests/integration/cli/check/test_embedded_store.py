@@ -1,7 +1,5 @@
 """`rotator check` on the embedded store, and the warning about a readable directory."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """`check` fails if, and only if, an application's key is rejected unintentionally."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 

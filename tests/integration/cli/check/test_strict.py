@@ -1,7 +1,5 @@
 """`check --strict` fails on warnings."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.health_check import local

@@ -1,7 +1,5 @@
 """`check` reports success only for what it could confirm."""
 
-from __future__ import annotations
-
 from rotator.sandbox.faults import Fault, FaultKind
 
 

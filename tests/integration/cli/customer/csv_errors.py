@@ -1,7 +1,5 @@
 """The validation errors of a customer CSV file."""
 
-from __future__ import annotations
-
 from rotator.services.csv_import.reader import parse_customer_file
 from rotator.services.csv_import.records import InvalidCsvError
 

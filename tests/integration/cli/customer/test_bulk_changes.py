@@ -1,7 +1,5 @@
 """`rotator customer` with several customers in one command, and with a recorded reason."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

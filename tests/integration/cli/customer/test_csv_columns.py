@@ -1,7 +1,5 @@
 """A CSV column that restricts spending or access is read or rejected, never silently ignored."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.csv_import.reader import CsvLayout, parse_customer_file

@@ -1,7 +1,5 @@
 """A customer list means the same in every encoding, also if the encoding is misjudged."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from hashlib import sha256

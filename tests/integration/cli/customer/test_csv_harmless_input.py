@@ -1,7 +1,5 @@
 """Harmless columns and rows that a stricter check of an import could reject by mistake."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.csv_import.reader import parse_customer_file

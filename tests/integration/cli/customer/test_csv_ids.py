@@ -1,7 +1,5 @@
 """Neither a sum row nor an id that a spreadsheet reformatted becomes a customer by accident."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.csv_import.reader import CsvLayout, parse_customer_file

@@ -1,7 +1,5 @@
 """Parsing customer CSV files in the formats that spreadsheets and editors produce."""
 
-from __future__ import annotations
-
 import csv
 from io import StringIO
 from itertools import product

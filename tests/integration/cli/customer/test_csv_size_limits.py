@@ -1,7 +1,5 @@
 """Oversized CSV input is rejected before it is read completely."""
 
-from __future__ import annotations
-
 from io import BytesIO
 
 import pytest

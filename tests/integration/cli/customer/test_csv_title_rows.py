@@ -1,7 +1,5 @@
 """Rows above the header of an imported file."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.csv_import.reader import CsvLayout, parse_customer_file

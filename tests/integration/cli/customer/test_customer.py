@@ -1,7 +1,5 @@
 """Managing customers with `rotator customer`, without a daemon."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

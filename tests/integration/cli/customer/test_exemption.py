@@ -1,7 +1,5 @@
 """A customer's key that had already spent the limit at its adoption is exempt only for a while."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """`status` and the daemon's log report a record that asks for a stop without `state`."""
 
-from __future__ import annotations
-
 from tests.support.daemon.harness import running, wait_until_resynced
 from tests.support.scenarios.customers import GROUP, key_of, patch
 from tests.support.stand import CALM, eventually

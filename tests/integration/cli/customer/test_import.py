@@ -1,7 +1,5 @@
 """`rotator customer import`: its preview, its errors and its changes."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import UTC, datetime, timedelta
 

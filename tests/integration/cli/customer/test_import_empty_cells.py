@@ -1,7 +1,5 @@
 """An empty cell is refused where it may mean something other than "unchanged"."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

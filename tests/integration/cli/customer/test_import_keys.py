@@ -1,7 +1,5 @@
 """`rotator customer import --key-column` takes over the keys that customers already have."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import pytest

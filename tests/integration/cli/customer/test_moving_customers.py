@@ -1,7 +1,5 @@
 """Moving a customer between two groups that have the same secret template."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Importing an export undoes no change that was made after the export."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """`rotator customer` with plans, temporary limit increases, schedules and shared customer lists."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A trial's end survives a new plan, so an import and the sign-up page say how to cancel it."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """`customer set` does not change a customer's first key when only the second key is named."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.scenarios.customers import GROUP, PLANS

@@ -1,7 +1,5 @@
 """An outdated customer list is written again, by a form, Terraform or `vault kv rollback`."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`rotator customer suspend` disables each customer's keys even if other things are broken."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

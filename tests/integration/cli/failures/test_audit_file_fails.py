@@ -1,7 +1,5 @@
 """If the audit file is unwritable, emergencies proceed and other commands change nothing."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

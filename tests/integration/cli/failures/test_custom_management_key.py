@@ -1,7 +1,5 @@
 """What `check` and a rotation do with a Custom management key."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands right after served keys were deleted in the console, while `GET /key` accepts them."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import timedelta

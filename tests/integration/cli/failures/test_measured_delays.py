@@ -1,7 +1,5 @@
 """Limits hold although OpenRouter shows spending, and applies a raised limit, only after a delay."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A server without `GET /key`, such as a mock that has only the routes below `/keys`."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind

@@ -1,7 +1,5 @@
 """A target whose ledger a newer release wrote: every command reports it, and emergencies work."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A service that is down, sealed, denying access or behind a failing proxy is reported briefly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

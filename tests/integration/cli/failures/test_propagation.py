@@ -1,7 +1,5 @@
 """OpenRouter may accept a disabled key for a while, and no command claims otherwise."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

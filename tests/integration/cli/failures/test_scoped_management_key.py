@@ -1,7 +1,5 @@
 """A management key that is limited to one workspace, or is read-only."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.cli.leaked.harness import hashed, leaked, works

@@ -1,7 +1,5 @@
 """One key in the secrets of several applications, as is common before rotator is introduced."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.stand import BLOCKING, CALM, QUICK, Stand, eventually

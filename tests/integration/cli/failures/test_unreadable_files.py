@@ -1,7 +1,5 @@
 """Files that rotator's user cannot read, for example in a volume mounted into a container."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

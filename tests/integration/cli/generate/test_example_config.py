@@ -1,7 +1,5 @@
 """A copy of the example configuration works once its addresses and secrets are filled in."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

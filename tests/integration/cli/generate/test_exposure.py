@@ -1,7 +1,5 @@
 """`generate service-config --output` copies no token from a private file into a public one."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`rotator generate`: the shipped files, filled in for an installation."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`rotator history`, from the audit trail or, without one, from the ledgers."""
 
-from __future__ import annotations
-
 import re
 import signal
 from datetime import datetime, timedelta

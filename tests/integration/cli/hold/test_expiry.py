@@ -1,7 +1,5 @@
 """A hold blocks the renewal of an expiring key, but not silently."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.scenarios.expiring_keys import DAY, serve_expiring_key

@@ -1,7 +1,5 @@
 """When a person leaves, `rotate --all` and `retire` mention each key that survives them."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """`rotator retire --all` disables the old keys that it has listed, and no other key."""
 
-from __future__ import annotations
-
 import signal
 from datetime import timedelta
 

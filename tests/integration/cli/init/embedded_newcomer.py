@@ -1,7 +1,5 @@
 """A new user who runs `rotator init --store`, and the fixtures that provide that user."""
 
-from __future__ import annotations
-
 import hashlib
 from datetime import timedelta
 

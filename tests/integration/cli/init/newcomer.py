@@ -1,7 +1,5 @@
 """A new user who runs `rotator init` with a Vault."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """``rotator init`` uses the settings of the `vault` and `bao` commands, or names the one that it cannot."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`init` and `add` say if the management key cannot make routine rotations."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.sandbox.server import Sandbox

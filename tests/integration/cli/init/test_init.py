@@ -1,7 +1,5 @@
 """``rotator init`` generates a working configuration from the keys that it finds in Vault."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """Recovering from a lost configuration file, using the state in Vault and at OpenRouter."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

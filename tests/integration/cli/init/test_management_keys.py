@@ -1,7 +1,5 @@
 """A first day with each management key that the manual describes, and what the setup says of others."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

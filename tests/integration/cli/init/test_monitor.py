@@ -1,7 +1,5 @@
 """``rotator init --monitor`` writes a configuration that is healthy without a target."""
 
-from __future__ import annotations
-
 import socket
 from functools import partial
 

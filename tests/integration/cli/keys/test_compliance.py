@@ -1,7 +1,5 @@
 """``rotator keys --older-than --since`` reports on the records that each day's run has stored."""
 
-from __future__ import annotations
-
 import csv
 import io
 import shutil

@@ -1,7 +1,5 @@
 """Finding, replacing and revoking the keys of a member who leaves."""
 
-from __future__ import annotations
-
 import csv
 import re
 import shlex

@@ -1,7 +1,5 @@
 """``rotator keys``: listing, disabling and enabling keys. Listing needs only the management key."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

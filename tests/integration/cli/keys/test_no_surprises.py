@@ -1,7 +1,5 @@
 """A limit stops no key by surprise: previews, typed amounts, exceptions and revocations."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Run `rotator leaked`, and check which keys still work."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

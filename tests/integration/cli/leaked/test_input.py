@@ -1,7 +1,5 @@
 """``rotator leaked`` gives a verdict on every candidate in its input."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """``rotator leaked`` stops the leaked key, and leaves every application with a working key."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Leak response in corporate networks: unresponsive addresses, private CAs and proxies."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from urllib.parse import urlsplit

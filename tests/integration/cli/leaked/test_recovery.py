@@ -1,7 +1,5 @@
 """``rotator leaked`` without its state, beside an ignored configuration, and with a short id."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

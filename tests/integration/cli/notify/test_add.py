@@ -1,7 +1,5 @@
 """`rotator notify add`, with a destination on the loopback address."""
 
-from __future__ import annotations
-
 import os
 import stat
 

@@ -1,7 +1,5 @@
 """`rotator notify list` and `rotator notify remove`."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

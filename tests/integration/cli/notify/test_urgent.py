@@ -1,7 +1,5 @@
 """The commands that manage, test and deploy `notify.urgent`."""
 
-from __future__ import annotations
-
 import pytest
 from apprise.plugins.apprise_api import NotifyAppriseAPI
 

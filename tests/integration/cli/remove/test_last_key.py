@@ -1,7 +1,5 @@
 """rotator deletes the last key of a revoked target after the quarantine."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

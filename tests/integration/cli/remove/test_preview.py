@@ -1,7 +1,5 @@
 """What `rotator remove` promises about old keys, and its warning about a running daemon."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

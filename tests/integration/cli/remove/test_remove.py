@@ -1,7 +1,5 @@
 """`rotator remove`, and `uninstall` after a target has gone."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

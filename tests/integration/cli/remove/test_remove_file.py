@@ -1,7 +1,5 @@
 """`rotator remove FILE` undoes `rotator add FILE`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """`rollback`: the exit code 0 means that Vault serves the older key whose hash was printed."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

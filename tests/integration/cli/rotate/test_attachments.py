@@ -1,7 +1,5 @@
 """How commands report a key's attachments, such as guardrails and allowlists."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

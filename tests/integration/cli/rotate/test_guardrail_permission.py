@@ -1,7 +1,5 @@
 """What `rotate`, `check` and `status` say if the management key may not read guardrails."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

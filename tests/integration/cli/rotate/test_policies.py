@@ -1,7 +1,5 @@
 """Guardrail policies, tags and other settings of a key, from the command line to OpenRouter's API."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import timedelta
 

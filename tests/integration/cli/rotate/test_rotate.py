@@ -1,7 +1,5 @@
 """`rotate`: the exit code 0 means that Vault serves the key whose hash was printed."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """`key.tags` gives new keys the tags that an organization requires."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.sandbox.openrouter import ApiError, keys

@@ -1,7 +1,5 @@
 """Commands that run with no daemon, one daemon, two daemons, or a hung daemon."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Iterator

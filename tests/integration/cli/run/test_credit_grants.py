@@ -1,7 +1,5 @@
 """The balance includes credit grants. If only grants remain, that is notified without a page."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import timedelta
 

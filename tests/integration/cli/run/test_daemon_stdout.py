@@ -1,7 +1,5 @@
 """With the audit trail on standard output, a command writes into its daemon's log."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """`run --once` against an OpenRouter that does not update `last_used_at`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """An old key that an idle application may have cached, also if two targets had that key."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

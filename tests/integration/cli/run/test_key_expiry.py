@@ -1,7 +1,5 @@
 """Keys that expire, observed with `run --once`, `status` and `check` over simulated days."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import pytest

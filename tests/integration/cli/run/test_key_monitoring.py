@@ -1,7 +1,5 @@
 """Notifications about unmanaged and exempt keys, and `max_age` for adopted keys."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from datetime import UTC, datetime, timedelta

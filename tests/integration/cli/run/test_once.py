@@ -1,7 +1,5 @@
 """`run --once` executes everything that is due, until all remaining work has to wait."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Prepare the account that `rotator selftest` runs against."""
 
-from __future__ import annotations
-
 from tests.support.stand import Stand
 
 

@@ -1,7 +1,5 @@
 """`rotator selftest` tries every route of the OpenRouter adapter, or names it as untried."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 

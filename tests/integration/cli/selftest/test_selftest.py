@@ -1,7 +1,5 @@
 """`rotator selftest` against the sandbox: with every assumption true, with each false, and with faults."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """`rotator service install` and `rotator service remove`, with stand-ins for the schedulers."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

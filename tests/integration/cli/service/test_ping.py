@@ -1,7 +1,5 @@
 """`rotator service install --ping`, and the pings of single runs and of the daemon."""
 
-from __future__ import annotations
-
 import stat
 import threading
 from unittest import mock

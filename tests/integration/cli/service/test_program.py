@@ -1,7 +1,5 @@
 """The program that a schedule names survives a reinstallation."""
 
-from __future__ import annotations
-
 import sys
 
 from rotator.services.schedule.install import locate_program

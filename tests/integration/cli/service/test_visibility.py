@@ -1,7 +1,5 @@
 """`status`, `check` and `add` say whether a schedule is missing or still installed."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

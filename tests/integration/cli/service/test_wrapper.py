@@ -1,7 +1,5 @@
 """The hardened service's wrapper, with stand-ins for systemd's commands."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -1,7 +1,5 @@
 """Spending is counted exactly once, even if keys are shared, adopted or deleted out of band."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

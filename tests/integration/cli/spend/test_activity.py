@@ -1,7 +1,5 @@
 """``rotator spend --by day`` and ``--by model``: the figures equal what the sandbox charged."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """A finished week or month says who spent what, and ``--by key`` has each dollar in one row."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

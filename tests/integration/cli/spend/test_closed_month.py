@@ -1,7 +1,5 @@
 """A closed month has each customer's plan and state at its end."""
 
-from __future__ import annotations
-
 import csv
 import random
 import time

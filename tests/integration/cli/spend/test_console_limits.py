@@ -1,7 +1,5 @@
 """Limits set in OpenRouter's console are honored, and spending outside a limit is reported."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """``lifetime_spent`` in ``spend --json`` is what a lifetime limit would count, or null."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

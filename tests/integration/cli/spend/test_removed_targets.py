@@ -1,7 +1,5 @@
 """``rotator spend`` keeps this month's spending of a target that has no marked key left."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """``rotator spend`` shows the keys that no target manages, but keeps them out of invoices."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.cli.json_shapes import SHOWN, assert_same_shape

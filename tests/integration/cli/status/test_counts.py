@@ -1,7 +1,5 @@
 """`rotator status` counts targets and customers as the status page does."""
 
-from __future__ import annotations
-
 from tests.support.scenarios.customers import GROUP, patch
 from tests.support.stand import CALM, Stand
 

@@ -1,7 +1,5 @@
 """`status` shows a rotation that failed or was interrupted, at whichever step it stopped."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

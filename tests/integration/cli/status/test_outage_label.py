@@ -1,7 +1,5 @@
 """A terminal labels an outage as the status page does. Scripts get a state and an exit code."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

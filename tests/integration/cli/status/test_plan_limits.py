@@ -1,7 +1,5 @@
 """`rotator plan` previews a changed limit."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -1,7 +1,5 @@
 """`status`, `plan` and `check` show what follows a change of a target's `secret` or `field`."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """`rotator status` labels the stages of old keys for people, but not in JSON."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """`status` fails if steps are late because the daemon or the schedule has stopped."""
 
-from __future__ import annotations
-
 import os
 from datetime import timedelta
 

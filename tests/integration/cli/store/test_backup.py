@@ -1,7 +1,5 @@
 """`rotator store backup`, and what `rotator store restore` refuses before it changes anything."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

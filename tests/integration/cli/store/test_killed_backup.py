@@ -1,7 +1,5 @@
 """A backup removes the temporary copies of a killed backup, and none of a running one."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import signal

@@ -1,7 +1,5 @@
 """`rotator store move` and `rotator store move-to-vault`, and the page that describes them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

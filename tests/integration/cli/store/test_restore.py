@@ -1,7 +1,5 @@
 """`rotator store restore` leaves every application working, and gives no revoked access back."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil

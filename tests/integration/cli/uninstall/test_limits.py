@@ -1,7 +1,5 @@
 """`rotator uninstall` restores the limits that rotator has lowered until the next reset."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

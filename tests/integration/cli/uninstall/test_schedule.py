@@ -1,7 +1,5 @@
 """`rotator uninstall` removes the schedule of its own configuration."""
 
-from __future__ import annotations
-
 import os
 
 from rotator.adapters.scheduler.cron import CronScheduler

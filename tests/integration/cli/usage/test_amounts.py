@@ -1,7 +1,5 @@
 """`add`, `keys limit` and `customer` understand a limit in the same way."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

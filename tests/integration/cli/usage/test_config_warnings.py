@@ -1,7 +1,5 @@
 """Configuration warnings appear in `status`, `check` and the daemon's log, but not in cron mail."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.paths import ROOT

@@ -1,7 +1,5 @@
 """The exit codes: 0 success, 1 failure, 2 usage error, 3 needs attention."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Ctrl-C ends a prompt immediately, and ``leaked --json`` prints a document for every result."""
 
-from __future__ import annotations
-
 import signal
 
 import click

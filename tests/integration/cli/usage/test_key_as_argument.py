@@ -1,7 +1,5 @@
 """An operator pastes a key where a command expects a file or a name, and no output repeats it."""
 
-from __future__ import annotations
-
 import click
 import pytest
 

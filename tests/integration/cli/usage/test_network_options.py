@@ -1,7 +1,5 @@
 """``--proxy`` and ``--ca-cert``: commands behind a proxy with a password and a private CA."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

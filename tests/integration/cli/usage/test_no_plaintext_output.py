@@ -1,7 +1,5 @@
 """No command prints a plaintext secret, even at debug level."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind

@@ -1,7 +1,5 @@
 """An option that takes one value is given twice."""
 
-from __future__ import annotations
-
 import certifi
 import pytest
 

@@ -1,7 +1,5 @@
 """What operators try first: aliases, customer ids, dry runs, `plan NAME`, `help` and `version`."""
 
-from __future__ import annotations
-
 import gzip
 
 import pytest

@@ -1,7 +1,5 @@
 """A command imports only what it needs, because imports are most of its startup time."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 
@@ -11,3 +9,5 @@ def test_status_does_not_import_the_code_that_changes_keys() -> None:
     modules = set(subprocess.check_output([sys.executable, "-c", script], text=True).split())
     assert "rotator.cli.commands.status" in modules
     assert not {"rotator.engine.actions", "rotator.events"} & modules
+    # An installation needs only one store, and most commands notify nobody.
+    assert not {"hvac", "sqlite3", "requests", "apprise"} & modules

@@ -1,7 +1,5 @@
 """What only a terminal gets: slow steps, colors, and one line for each key."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Usage errors: suggestions for misspelled names, option placement and empty arguments."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Connect a stand to a real Vault with a restricted token."""
 
-from __future__ import annotations
-
 import uuid
 
 import hvac

@@ -1,7 +1,5 @@
 """A path copied from Vault's API: `secret/data/apps/billing` for the secret `secret/apps/billing`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.scenarios.customers import GROUP

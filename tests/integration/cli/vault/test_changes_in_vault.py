@@ -1,7 +1,5 @@
 """Another writer, a deleted secret and a moved mount, on a real Vault with the printed policy."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

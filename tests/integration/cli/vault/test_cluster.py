@@ -1,7 +1,5 @@
 """Commands against a Vault cluster with a sealed node, a lagging standby or a namespace."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import partial

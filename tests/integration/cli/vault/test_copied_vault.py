@@ -1,7 +1,5 @@
 """A restored or copied production Vault that is used with the same management key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import deepcopy
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Vault behind a gateway that demands a header."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Keys are named if Vault has lost their ledger, or if the policy no longer covers their target."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

@@ -1,7 +1,5 @@
 """The repair of a secret that has lost its key never costs the secret its other fields."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The manual's move to another Vault cluster, with two real servers."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The manual's recipes for a new service, for on-call and for two paths, with a real Vault."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import uuid

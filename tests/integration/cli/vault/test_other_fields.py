@@ -1,7 +1,5 @@
 """A wrong `field` or `secret` is noticed, and the advice ends in a healthy target."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

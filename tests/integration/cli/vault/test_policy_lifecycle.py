@@ -1,7 +1,5 @@
 """With the manual's AppRole, and its policy printed again after each step, no old key is lost."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

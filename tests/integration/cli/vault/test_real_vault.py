@@ -1,7 +1,5 @@
 """Commands against a real Vault, with only the capabilities that `check` requires."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 

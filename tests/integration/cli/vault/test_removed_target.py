@@ -1,7 +1,5 @@
 """`remove` promises only what later runs can do under the Vault policy."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A rename works under least-privilege policies."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

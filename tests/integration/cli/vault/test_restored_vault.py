@@ -1,7 +1,5 @@
 """A restore of Vault reopens no access that was stopped after the backup."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Every stored document is declared, and none expires under `delete_version_after`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Production and staging in one real Vault, set up by pasting the manual's commands twice."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A new target that rotator's Vault policy does not cover yet disturbs nothing else."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """``vault-policy`` prints a policy that is sufficient and minimal, checked with a real Vault."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

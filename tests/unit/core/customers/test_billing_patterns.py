@@ -1,7 +1,5 @@
 """The billing patterns from the customer docs, which need no dedicated support in rotator."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Custom fields in a customer's record are ignored, unless they look like misspelled settings."""
 
-from __future__ import annotations
-
 from copy import replace
 from math import inf
 from typing import Any

@@ -1,7 +1,5 @@
 """A custom field that seems to stop access is detected, but changes nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.customers.ignored_stops import find_ignored_stops

@@ -1,7 +1,5 @@
 """Scheduled settings, such as `pro until 2027-02-01 then free`, are validated when written."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

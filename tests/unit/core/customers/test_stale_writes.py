@@ -1,7 +1,5 @@
 """Detecting an outdated customer list by the changes that it reverts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from copy import replace
 from dataclasses import dataclass, field

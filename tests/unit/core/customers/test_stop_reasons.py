@@ -1,7 +1,5 @@
 """A stored reason is shown only for the stop for which it was given."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.customers.scheduled_settings import utc_midnight

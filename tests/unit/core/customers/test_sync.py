@@ -1,7 +1,5 @@
 """Syncing the roster from the customer list: validation, `max_limit`, and deferred mass stops."""
 
-from __future__ import annotations
-
 import json
 import re
 from copy import replace

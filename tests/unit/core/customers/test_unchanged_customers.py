@@ -1,7 +1,5 @@
 """A sync evaluates one sample of the customers who do not change, with the same result."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from copy import replace

@@ -1,7 +1,5 @@
 """The verdict on a period follows from its age records, and never passes a breach."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 

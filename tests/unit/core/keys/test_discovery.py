@@ -1,7 +1,5 @@
 """Proposing targets from the keys that a search found: their names and notes."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Choosing the least disruptive way to stop a leaked key."""
 
-from __future__ import annotations
-
 from copy import replace
 
 import pytest

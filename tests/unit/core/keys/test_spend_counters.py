@@ -1,7 +1,5 @@
 """Spend counters and limit periods."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

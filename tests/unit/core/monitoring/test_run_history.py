@@ -1,7 +1,5 @@
 """Which run times count as a schedule, and when that schedule has missed two runs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from itertools import accumulate
 

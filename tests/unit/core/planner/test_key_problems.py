@@ -1,7 +1,5 @@
 """What `rotator check` says about a target whose ledger records no key."""
 
-from __future__ import annotations
-
 from rotator.core.planner.key_problems import find_key_problem
 from rotator.core.planner.status import build_target_status
 from rotator.core.target import AccessState

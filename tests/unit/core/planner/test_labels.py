@@ -1,7 +1,5 @@
 """An old key that no longer works has no stage that says that it does."""
 
-from __future__ import annotations
-
 from copy import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The order of the planner's steps."""
 
-from __future__ import annotations
-
 from rotator.core.ledger.edits import RecordAttachments
 from rotator.core.model.actions import DisableOldKey
 from tests.support.samples.builders import (

@@ -1,7 +1,5 @@
 """Property test: the planner returns a plan that keeps the invariants for any snapshot."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import HealthCheck, given, settings
 

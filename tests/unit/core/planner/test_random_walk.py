@@ -4,8 +4,6 @@ After each event, the planner runs until it has no action left. `tests.unit.core
 checks each step against what actually happened, and these tests check the final state.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import replace
 from dataclasses import dataclass

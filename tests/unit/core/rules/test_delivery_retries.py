@@ -1,7 +1,5 @@
 """Which deliveries are too urgent to wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.model.request import OperatorRequest

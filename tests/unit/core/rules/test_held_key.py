@@ -1,7 +1,5 @@
 """Which served key `retire` mentions, because a hold has kept it from being replaced."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

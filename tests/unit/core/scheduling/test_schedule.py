@@ -1,7 +1,5 @@
 """The rotation schedule: when a target is due, why, and what delays it."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import UTC, date, datetime, timedelta
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Windows and blackouts, on ordinary days and across daylight saving time changes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta

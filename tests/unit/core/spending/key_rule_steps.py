@@ -1,7 +1,5 @@
 """Prints the decision table of `plan_step`, which is stored in `key_rule_steps.md`."""
 
-from __future__ import annotations
-
 from copy import replace
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Spend anomalies over months of hourly readings."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The forecast of the credits, from hourly or daily readings of the account."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Stops a target between a plan and its execution, so that a test can change the state there."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from rotator.core.model.actions import UpdateLedger

@@ -1,7 +1,5 @@
 """An engine harness whose two targets serve the same key, and changes of their access."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Ten processes rotate keys on one allowlist over HTTP while an operator edits the same list."""
 
-from __future__ import annotations
-
 import itertools
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Which keys and fields the actions of a deactivation leave alone."""
 
-from __future__ import annotations
-
 from copy import replace
 
 from rotator.core.keys.marker import KeyMarker

@@ -1,7 +1,5 @@
 """Races of a delivery with other processes and with deployments."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """What a failure leaves in the ledger, and when the failed action's claim may end early."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.core.model.actions import RotateKey

@@ -1,7 +1,5 @@
 """The drain deadline of a key that has just left a field which is no longer configured."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

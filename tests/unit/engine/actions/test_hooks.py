@@ -1,7 +1,5 @@
 """Hooks run for each new key, and an old key stays enabled until its hooks succeed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import replace
 from dataclasses import dataclass, field

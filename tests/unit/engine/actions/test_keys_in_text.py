@@ -1,7 +1,5 @@
 """Rotation of a key that is embedded in other text, such as JSON or an environment file."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

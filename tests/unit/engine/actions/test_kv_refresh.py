@@ -1,7 +1,5 @@
 """Secrets and state are rewritten before Vault's `delete_version_after` deletes them."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """rotator undoes only a disable that can be its own, delayed request."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A shared key is not delivered if only another target's ledger says that it has leaked."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A target's spending stays within its limit across rotations, resets and crashes."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The unintended loss of a limit that was set in OpenRouter's console is reported once."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 from math import inf

@@ -1,7 +1,5 @@
 """Rotation of expiring keys over months, in an account that enforces a maximum key lifetime."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

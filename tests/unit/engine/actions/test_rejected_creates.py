@@ -1,7 +1,5 @@
 """Targets whose creates OpenRouter rejects for the same reason share one backoff."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """One process restarts an application at most four times in ten seconds, unless a key has leaked."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

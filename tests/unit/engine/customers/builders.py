@@ -1,7 +1,5 @@
 """Customer groups, their plans and their spending, on the in-memory Vault."""
 
-from __future__ import annotations
-
 from copy import replace
 
 from rotator.core.customers.group import CustomerPlan, Group

@@ -1,7 +1,5 @@
 """A simulated shop whose customers buy plans and prepaid credit."""
 
-from __future__ import annotations
-
 import os
 import random
 from copy import replace

@@ -1,7 +1,5 @@
 """A simulated shop that changes its customers' plans."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from copy import replace

@@ -1,7 +1,5 @@
 """Plans, temporary limit increases and lists that two groups share, across several processes."""
 
-from __future__ import annotations
-
 from copy import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The customer registry loses no change to a customer list, and one group never blocks another."""
 
-from __future__ import annotations
-
 import threading
 from copy import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """An outdated copy of a customer list is detected and repaired, despite races and crashes."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 from typing import Any

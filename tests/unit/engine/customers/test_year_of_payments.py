@@ -1,7 +1,5 @@
 """A year of trials, purchases and cancellations: each customer can spend what was paid for."""
 
-from __future__ import annotations
-
 import os
 from copy import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A year of plan changes, limit increases, removed plans and replaced customer lists."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The deadline of a retiring key, and the status that another process sees."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from rotator.engine.observation.observe import observe

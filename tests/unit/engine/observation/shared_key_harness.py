@@ -1,7 +1,5 @@
 """An engine harness with one key in two secrets, of which some are configured as targets."""
 
-from __future__ import annotations
-
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.target import Target
 from tests.support.engine.harness import PATH, EngineHarness, target

@@ -1,7 +1,5 @@
 """A key whose activity has requests is in use, even if `last_used_at` ignores them."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, time, timedelta
 from itertools import pairwise
 

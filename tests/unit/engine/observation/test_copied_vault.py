@@ -1,7 +1,5 @@
 """Two rotators with the same state and management key, after Vault was copied or restored."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A key whose spending grows is in use, regardless of its `last_used_at`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Lost responses and invalid schemas of the installation document. See also `tests/unit/wiring`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import replace
 

@@ -1,7 +1,5 @@
 """Polling of the key listing: which changes trigger a reconcile, each exactly once."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Ledgers that a newer rotator wrote: they are left alone, unless a key has leaked."""
 
-from __future__ import annotations
-
 import copy
 from copy import replace
 from datetime import timedelta

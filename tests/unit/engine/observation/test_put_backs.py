@@ -1,7 +1,5 @@
 """Another writer puts an invalid key back into the secret, once or continually."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A secret that was deleted with all its versions may have been moved, with its key still in use."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Writes that rotator cannot inspect restart an old key's grace period, but never its deadline."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

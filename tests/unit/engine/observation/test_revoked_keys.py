@@ -1,7 +1,5 @@
 """What a daemon does and notifies after keys were revoked in OpenRouter's console."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from unittest.mock import patch

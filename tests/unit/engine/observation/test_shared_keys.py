@@ -1,7 +1,5 @@
 """A key is in use while any field in Vault holds it, even a field outside the configuration."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

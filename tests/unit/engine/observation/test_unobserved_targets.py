@@ -1,7 +1,5 @@
 """No key is removed while a target that the process has not observed might be serving it."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A key listing from another account must not be mistaken for the deletion of our keys."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from rotator.core.reasons import Reason

@@ -1,7 +1,5 @@
 """The operations that stop a key in an emergency."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from rotator.core.model.outcome import Outcome

@@ -1,7 +1,5 @@
 """Another writer puts the leaked key back as soon as rotator has replaced it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from math import inf
 

@@ -3,8 +3,6 @@
 The fake clock counts both the latency of calls and the time that the command waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from copy import replace
 from datetime import datetime, timedelta

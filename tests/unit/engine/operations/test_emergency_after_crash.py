@@ -1,7 +1,5 @@
 """An emergency acts on the key that Vault serves, even if the ledger still names another."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from functools import cache

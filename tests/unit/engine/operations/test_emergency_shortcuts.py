@@ -1,7 +1,5 @@
 """What an emergency skips or overrides, and a routine request does not."""
 
-from __future__ import annotations
-
 from copy import replace
 
 import pytest

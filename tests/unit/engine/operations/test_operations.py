@@ -1,7 +1,5 @@
 """Operator commands in the engine: what each does, how long it waits, and what it returns."""
 
-from __future__ import annotations
-
 import itertools
 from copy import replace
 from datetime import timedelta

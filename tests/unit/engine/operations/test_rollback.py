@@ -1,7 +1,5 @@
 """Rollback to an older key: from each retirement stage, and under faults and races."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 

@@ -18,8 +18,6 @@ action just before an audit append equals one just before the next call, because
 between.
 """
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import sys

@@ -5,8 +5,6 @@ operator actions between and during those stalls. The actions are chosen so that
 hold without any exemption.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """Other work's success does not restart the hour after which a failure is notified."""
 
-from __future__ import annotations
-
 from copy import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A local clock that is behind does not shorten any waiting period."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Wrong clocks cause no rotation that the policy does not call for."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Concurrent processes on the same targets: claims, races, and emergencies that do not wait."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import replace
 from datetime import timedelta

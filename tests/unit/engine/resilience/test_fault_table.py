@@ -5,8 +5,6 @@ checks the invariants after every call, and requires the run to converge. The ro
 `tests.support.engine.faults`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.engine.baseline import (

@@ -5,8 +5,6 @@ application may read a key with less protection than its predecessor, unless the
 invalid.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import cache
 

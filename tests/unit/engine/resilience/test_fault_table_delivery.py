@@ -4,8 +4,6 @@ Each cell starts when the imported key's rotation is due, and injects one fault 
 that key is deleted. The invariants are in `tests.support.engine.delivery_invariants`.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import cache
 

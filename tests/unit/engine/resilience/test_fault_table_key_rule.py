@@ -1,7 +1,5 @@
 """The rule for unmanaged keys with a fault at each call, a second daemon, and many keys."""
 
-from __future__ import annotations
-
 import itertools
 from copy import replace
 from datetime import timedelta

@@ -3,8 +3,6 @@
 `test_stuck_old_key.py` has the calls that fail for only one key.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

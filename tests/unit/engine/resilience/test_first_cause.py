@@ -1,7 +1,5 @@
 """The cleanup after a failed rotation does not replace that rotation's error with its own."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

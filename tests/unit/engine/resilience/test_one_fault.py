@@ -4,8 +4,6 @@
 exact outcome of the most significant cases.
 """
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Audit intents that a crashed process left open are closed, unless claim recovery handles them."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

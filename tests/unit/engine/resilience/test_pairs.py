@@ -1,7 +1,5 @@
 """A sample of all pairs of faults in one rotation. ``make test-fault-pairs`` runs all of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.engine.resilience.pairs import (

@@ -1,7 +1,5 @@
 """An action detects concurrent changes and slow calls, and stops or adapts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import replace
 from datetime import timedelta

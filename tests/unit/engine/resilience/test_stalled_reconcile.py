@@ -1,7 +1,5 @@
 """A reconcile that stalled for a long time checks the rotation window again before it continues."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A brief outage of the store, such as an election, which begins at any call of a change."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from itertools import count
 

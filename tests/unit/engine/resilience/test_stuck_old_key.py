@@ -1,7 +1,5 @@
 """One old key's failing lookup, disable or delete does not hold up the target's other old keys."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import timedelta
 

@@ -5,8 +5,6 @@ the last quarter of the claim timeout, within it, after it, and much later, when
 has removed the old key or performed the next rotation.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """What `add` derives from a path, a line of a file and a command."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

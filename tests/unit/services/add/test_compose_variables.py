@@ -1,7 +1,5 @@
 """The forms in which a Compose project takes a variable from the shell."""
 
-from __future__ import annotations
-
 import pytest
 
 from rotator.services.hook_analysis.compose_variables import list_lost_variables, read_compose_files

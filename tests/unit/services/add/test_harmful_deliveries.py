@@ -1,7 +1,5 @@
 """Which pushes and restarts `add` refuses, and that it accepts those which work."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import re

@@ -1,7 +1,5 @@
 """An old key that was used without spending waits until a newer key is used."""
 
-from __future__ import annotations
-
 from copy import replace
 from datetime import UTC, datetime, time
 
