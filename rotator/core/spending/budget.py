@@ -42,6 +42,11 @@ def compute_remaining_limit(limit: float, spent: float) -> float:
     return limit if round(spent, _AMOUNT_DECIMALS) <= 0 else floor_to_cents(limit - spent)
 
 
+def is_clearly_lower(amount: float, limit: float) -> bool:
+    """Return whether an amount lacks more of a limit than the cent that each rotation can lose."""
+    return limit - amount > min(1.0, limit / 100)
+
+
 def get_key_remaining_limit(key: IssuedKey) -> float | None:
     """Return what a key has left to pass on to its successor, or None if that is unknown.
 
@@ -54,6 +59,8 @@ def get_key_remaining_limit(key: IssuedKey) -> float | None:
 
 class Budget(Frozen):
     """A target's limit, and what its keys have spent against it in the current period.
+
+    `target_budgets` builds a target's budgets, and shows which one answers which question.
 
     Attributes:
         limit: the target's limit.
@@ -106,11 +113,9 @@ class Budget(Frozen):
         is_never_raised = self.limit.reset is None and not self.is_spending_known()
         return self.is_exhausted() or (self.served_is_exhausted and is_never_raised)
 
-    def is_exceeded_with_byok(self) -> bool:
-        """Return whether BYOK spending that the limit does not count takes the total past it."""
-        return (
-            self.uncounted_byok > 0 and self.total_spent + self.uncounted_byok > self.limit_amount
-        )
+    def with_amount(self, amount: float | None) -> Budget:
+        """Return the same spending against a limit of another amount."""
+        return replace(self, limit=replace(self.limit, amount=amount))
 
     def passes_on_remainder(self) -> bool:
         """Return whether a new key gets only what is left of the limit.

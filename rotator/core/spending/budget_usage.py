@@ -9,14 +9,15 @@ from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.exemptions import (
-    build_unenforced_budget,
     describe_exemption,
+    find_unenforced_keys,
     is_shared_without_limit,
 )
-from rotator.core.spending.limit_in_force import get_budget_in_force
 from rotator.core.spending.target_budgets import (
-    build_console_budget,
+    build_new_key_budget,
+    build_reported_budget,
     compute_lifetime_spending,
+    find_shared_console_limit,
     has_configured_limit,
 )
 from rotator.core.spending.thresholds import (
@@ -93,14 +94,16 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
 
 
 def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None) -> BudgetUsage:
-    budget = get_budget_in_force(snapshot)
+    budget = build_reported_budget(snapshot)
     key = snapshot.find_served_key()
     remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
     if key is not None and key.limit is not None:
         remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))
     if budget is not None and not is_shared_without_limit(snapshot):
         remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
-    unenforced = build_unenforced_budget(snapshot)
+    exempt = find_unenforced_keys(snapshot)
+    terms = key or (snapshot.served.terms if snapshot.served else None)
+    unenforced = build_new_key_budget(snapshot, terms, exempt) if exempt else None
     budget = unenforced or budget
     if budget is None or budget.limit_amount == inf:
         return BudgetUsage(remaining=remaining, lifetime_spent=lifetime_spent)
@@ -120,7 +123,7 @@ def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None)
 
 
 def counts_all_keys(snapshot: Snapshot) -> bool:
-    return has_configured_limit(snapshot) or build_console_budget(snapshot) is not None
+    return has_configured_limit(snapshot) or find_shared_console_limit(snapshot) is not None
 
 
 def check_nearly_spent(snapshot: Snapshot) -> Finding | None:

@@ -14,9 +14,12 @@ from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.budget import resolve_limit
-from rotator.core.spending.limit_in_force import get_budget_in_force, is_clearly_lower
-from rotator.core.spending.target_budgets import build_console_budget, has_configured_limit
+from rotator.core.spending.budget import is_clearly_lower, resolve_limit
+from rotator.core.spending.target_budgets import (
+    build_reported_budget,
+    find_shared_console_limit,
+    has_configured_limit,
+)
 from rotator.core.spending.thresholds import find_crossed_threshold
 from rotator.core.target import LimitReset
 
@@ -72,7 +75,7 @@ def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
 
     An exhausted budget counts as 100%. A configured limit of 0 gives no warning.
     """
-    budget = get_budget_in_force(snapshot)
+    budget = build_reported_budget(snapshot)
     configured = snapshot.target.key.limit if has_configured_limit(snapshot) else None
     # A configured limit of 0 is deliberate and needs no warning. A key's own limit of 0 does,
     # because it may be what is left of a lifetime limit. A ledger cannot store an infinite amount.
@@ -91,7 +94,7 @@ def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
 
 def get_warned_limit(snapshot: Snapshot, warning: LimitWarning) -> float:
     """Return the limit in force, of which a current warning has reached a share."""
-    if snapshot.find_served_key() is not None and (budget := get_budget_in_force(snapshot)):
+    if snapshot.find_served_key() is not None and (budget := build_reported_budget(snapshot)):
         return budget.limit_amount
     has_stopped_early = warning.share == 100 and is_clearly_lower(warning.spent, warning.limit)
     return warning.spent if has_stopped_early else warning.limit
@@ -114,10 +117,8 @@ def _is_warning_outdated(snapshot: Snapshot, warning: LimitWarning) -> bool:
         return False
     if has_period_changed(snapshot, warning):
         return True
-    shared = build_console_budget(snapshot)
-    is_same_limit = (
-        shared.limit_amount == warning.limit if shared else has_configured_limit(snapshot)
-    )
+    shared = find_shared_console_limit(snapshot)
+    is_same_limit = shared.amount == warning.limit if shared else has_configured_limit(snapshot)
     if is_same_limit and not _may_concern_exempt_key(snapshot, warning):
         # By the recorded spending, so that an older or partial observation withdraws no warning.
         threshold = get_warned_limit(snapshot, warning) * warning.share / 100

@@ -17,21 +17,19 @@ from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.model.stops import Stop
 from rotator.core.reasons import Reason
-from rotator.core.spending.budget import Budget, resolve_limit
+from rotator.core.spending.budget import resolve_limit
 from rotator.core.spending.budget_usage import counts_all_keys
 from rotator.core.spending.console_limits import runs_too_rarely
 from rotator.core.spending.exemptions import is_shared_without_limit
-from rotator.core.spending.limit_in_force import (
-    can_set_served_limit,
-    check_lower_limit,
-    get_budget_in_force,
-)
+from rotator.core.spending.limit_in_force import can_set_served_limit, check_lower_limit
 from rotator.core.spending.limit_warnings import get_current_warning, get_warned_limit
 from rotator.core.spending.target_budgets import (
-    build_configured_budget,
-    build_console_budget,
-    build_served_key_budget,
+    build_enforced_budget,
+    build_new_key_budget,
+    build_reported_budget,
+    find_shared_console_limit,
     has_configured_limit,
+    has_spent_own_limit,
 )
 from rotator.core.spending.thresholds import describe_early_failure, describe_spending
 from rotator.core.target import WARNING_THRESHOLDS_PERCENT, LimitReset
@@ -47,7 +45,7 @@ The daemon is named first, because a daemon with the former configuration would 
 
 def describe_exhausted_limit(snapshot: Snapshot) -> str:
     """Describe an exhausted limit and when it resets, or return "" if it is not exhausted."""
-    budget, now = get_budget_in_force(snapshot), snapshot.earliest_now
+    budget, now = build_reported_budget(snapshot), snapshot.earliest_now
     if budget is None or not budget.is_exhausted():
         return ""
     until = format_until_reset(get_limit_period_end(budget.limit.reset, now))
@@ -57,8 +55,7 @@ def describe_exhausted_limit(snapshot: Snapshot) -> str:
 
 def describe_spent_console_limit(snapshot: Snapshot) -> str:
     """Warn that a new key has a console limit which the earlier keys have spent, or return ""."""
-    budget = build_console_budget(snapshot)
-    if budget is None:
+    if not find_shared_console_limit(snapshot) or not (budget := build_enforced_budget(snapshot)):
         return ""
     # A command does not look the old keys up again, but an earlier run has recorded their spending.
     warning = get_current_warning(snapshot)
@@ -85,7 +82,7 @@ def describe_warning(snapshot: Snapshot, warning: LimitWarning, share: int) -> s
     advice = lower.detail if lower else ""
     if warning.share == 100 and (stop := describe_stop(snapshot)):
         return f"{text}. {stop}. {advice or advise_higher_limit(snapshot)}"
-    shared = build_console_budget(snapshot)
+    shared = find_shared_console_limit(snapshot)
     if warning.share == 100 and shared is not None and runs_too_rarely(snapshot, shared):
         return (
             f"{text}. rotator does not stop its keys, because it runs too rarely to restore their "
@@ -121,7 +118,7 @@ def _format_until(snapshot: Snapshot, stop: Stop) -> str:
         return until
     # An exempt key's successor starts from zero, unless the configured limit is spent too.
     key = snapshot.find_served_key()
-    budget = build_configured_budget(snapshot, key)
+    budget = build_new_key_budget(snapshot, key)
     is_renewed = budget is not None and key is not None and not budget.is_exhausted()
     return f"{until} or the next rotation" if is_renewed else until
 
@@ -184,23 +181,25 @@ def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:
     if warning is not None and warning.share >= WARNING_THRESHOLDS_PERCENT[-1]:
         limit = get_warned_limit(snapshot, warning)
         return _build_limit_reached_finding(snapshot, limit, warning.reset, source)
-    for budget in (get_budget_in_force(snapshot), build_served_key_budget(snapshot)):
-        if budget is not None and _rejects_requests(snapshot, budget):
-            return _build_limit_reached_finding(
-                snapshot, budget.limit_amount, budget.limit.reset, source
-            )
-        if key and get_whole_amount(snapshot.ledger, key.hash, key) != key.limit:
-            return _check_unrestored_limit(key)
-        source = " The key has this limit at OpenRouter, and the configured limit is higher."
-    return None
+    budget = build_reported_budget(snapshot)
+    # Without a lookup, the figures are old and the period is a guess. A limit of 0 needs neither.
+    if budget and budget.is_exhausted() and (key or budget.limit_amount == 0):
+        reset = budget.limit.reset
+        return _build_limit_reached_finding(snapshot, budget.limit_amount, reset, source)
+    if key and get_whole_amount(snapshot.ledger, key.hash, key) != key.limit:
+        return _check_unrestored_limit(key)
+    if key is None or key.limit is None or not has_spent_own_limit(snapshot):
+        return None
+    source = " The key has this limit at OpenRouter, and the configured limit is higher."
+    return _build_limit_reached_finding(snapshot, key.limit, key.limit_reset, source)
 
 
 def _outlasts_console_limit(snapshot: Snapshot) -> bool:
     """Return whether the served key can spend, whatever the keys that share its limit have spent."""
-    if (budget := build_console_budget(snapshot)) is None:
+    if (shared := find_shared_console_limit(snapshot)) is None:
         return False
     key = snapshot.find_served_key()
-    return not key.is_limit_exhausted if key is not None else runs_too_rarely(snapshot, budget)
+    return not key.is_limit_exhausted if key is not None else runs_too_rarely(snapshot, shared)
 
 
 def _check_unrestored_limit(key: IssuedKey) -> Finding | None:
@@ -210,14 +209,6 @@ def _check_unrestored_limit(key: IssuedKey) -> Finding | None:
         "Run `rotator run --once`, or start or reload the daemon."
     )
     return Finding(Reason.LIMIT_SPENT, detail) if key.is_limit_exhausted else None
-
-
-def _rejects_requests(snapshot: Snapshot, budget: Budget) -> bool:
-    """Return whether the budget is exhausted, by a current lookup or because the limit is 0."""
-    # Without a lookup, the figures are old and the period is a guess. A limit of 0 needs neither.
-    return budget.is_exhausted() and (
-        budget.limit_amount == 0 or snapshot.find_served_key() is not None
-    )
 
 
 def _build_limit_reached_finding(

@@ -1,10 +1,16 @@
-"""Builds a target's budget from a snapshot: the configured one, or that of its served key.
+"""A target's three budgets: what to report, what to enforce, and what a new key gets.
 
-Keys marked `is_limit_exempt` keep their own limits (`exemptions`). Their spending is counted only
-if they are a customer's own (`adopted_keys`).
+| the target's limit          | reported           | enforced by      | new key        |
+|-----------------------------|--------------------|------------------|----------------|
+| configured                  | the limit in force | `limits`         | the limit      |
+| the same, served key exempt | served key's own   | None             | the limit      |
+| console limit, shared       | the whole limit    | `console_limits` | None: inherits |
+| console limit, not shared   | served key's own   | None             | None: inherits |
+| guardrail's budget, shared  | no limit           | `console_limits` | None: inherits |
 
-If no limit is configured, the served key's own limit is reported (`get_effective_budget`), and
-rotator disables no key for it. The keys share a periodic one too (`console_limits`).
+The first row that applies decides. Only a periodic limit is shared (`_find_shared_limit`), and
+`guardrail_budgets` reports a guardrail's budget. The served key's own budget counts only that key.
+The others count all keys, except exempt ones (`exemptions`, `adopted_keys`).
 """
 
 from collections.abc import Collection
@@ -40,38 +46,81 @@ from rotator.core.spending.adopted_keys import find_counted_exempt_keys
 from rotator.core.spending.budget import (
     Budget,
     count_against_limit,
+    is_clearly_lower,
     resolve_limit,
 )
 from rotator.core.spending.usage import REPORT_DECIMALS, may_have_been_served
 
 
-def _get_uncounted_byok(limit: KeyLimit, spent: SpendingReading) -> float:
-    """Return the BYOK spending in the limit's period, or 0 if the limit counts BYOK."""
-    return 0.0 if limit.include_byok else spent.byok.get_period_amount(limit.reset) or 0.0
+def build_reported_budget(snapshot: Snapshot) -> Budget | None:
+    """Return the budget for warnings and reports, or None if the target has no known limit."""
+    if not snapshot.target.is_configured or snapshot.observed_ledger.ledger is None:
+        return None
+    key = snapshot.find_served_key()
+    own = _build_served_key_budget(snapshot)
+    if has_configured_limit(snapshot):
+        budget = build_new_key_budget(snapshot, key)
+        return _apply_limit_in_force(snapshot, budget, own) if budget and own else budget
+    if own is None or key is None:
+        return None
+    if shared := find_shared_console_limit(snapshot):
+        return _build_budget(snapshot, shared, ())
+    return own.with_amount(get_whole_amount(snapshot.ledger, key.hash, key))
 
 
-def build_configured_budget(
+def build_enforced_budget(snapshot: Snapshot) -> Budget | None:
+    """Return the budget at which rotator stops the target's keys, or None if there is none.
+
+    It omits all exempt keys. Processes that share a store must agree on that, or each would undo
+    the other's changes.
+    """
+    if snapshot.served is not None and snapshot.served.is_limit_exempt:
+        return None
+    configured = find_configured_limit(snapshot, snapshot.find_served_key())
+    limit = configured or _find_shared_limit(snapshot)
+    return _build_budget(snapshot, limit, ()) if limit else None
+
+
+def build_new_key_budget(
     snapshot: Snapshot,
     inherit_from: IssuedKey | KeyTerms | None,
     counted: Collection[str] | None = None,
 ) -> Budget | None:
-    """Return a target's budget, or None if its configuration sets no limit.
-
-    The result is also None if the target is no longer configured. Keys without a reading are left
-    out. A reading from before the current period, or from its first `RESET_LAG`, counts as 0.
+    """Return the budget for a key that is created, adopted or newly limited; None without a limit.
 
     Args:
-        inherit_from: the key, or its recorded terms, that supplies the limit's period and BYOK
-            setting if the configuration omits them.
+        inherit_from: supplies the limit's period and BYOK setting if the configuration omits them.
         counted: the hashes of the exempt keys to include, by default a customer's own.
     """
-    settings = snapshot.target.key
-    if settings.limit is None or not snapshot.target.is_configured:
+    limit = find_configured_limit(snapshot, inherit_from)
+    return _build_budget(snapshot, limit, counted) if limit else None
+
+
+def find_configured_limit(
+    snapshot: Snapshot, inherit_from: IssuedKey | KeyTerms | None
+) -> KeyLimit | None:
+    """Return the limit that the configuration sets, even if the served key is exempt, or None."""
+    if snapshot.target.key.limit is None or not snapshot.target.is_configured:
         return None
     if inherit_from is not None and (served := snapshot.served) is not None:
         # A key that was stopped at a guardrail's budget has that budget's period only until then.
         inherit_from = with_whole_amount(snapshot.ledger, served.hash, inherit_from)
-    return _build_budget(snapshot, resolve_limit(settings, inherit_from), counted)
+    return resolve_limit(snapshot.target.key, inherit_from)
+
+
+def _apply_limit_in_force(snapshot: Snapshot, budget: Budget, own: Budget) -> Budget:
+    """Lower a configured limit to where the served key stops, unless a run will raise that key."""
+    is_shared = snapshot.served and snapshot.served_by_peers.get(snapshot.served.hash)
+    if own.limit.reset != budget.limit.reset or (budget.is_spending_known() and not is_shared):
+        return budget
+    amount = round(budget.total_spent - own.total_spent + own.limit_amount, 2)
+    is_lower = own.is_exhausted() or is_clearly_lower(amount, budget.limit_amount)
+    return budget.with_amount(min(amount, budget.limit_amount)) if is_lower else budget
+
+
+def _get_uncounted_byok(limit: KeyLimit, spent: SpendingReading) -> float:
+    """Return the BYOK spending in the limit's period, or 0 if the limit counts BYOK."""
+    return 0.0 if limit.include_byok else spent.byok.get_period_amount(limit.reset) or 0.0
 
 
 def compute_lifetime_spending(snapshot: Snapshot) -> float | None:
@@ -87,6 +136,7 @@ def compute_lifetime_spending(snapshot: Snapshot) -> float | None:
 
 
 def _build_budget(snapshot: Snapshot, limit: KeyLimit, counted: Collection[str] | None) -> Budget:
+    """Count the keys' spending against a limit. Keys without a reading are left out."""
     ledger = snapshot.ledger
     now = snapshot.earliest_now
     if counted is None:
@@ -128,11 +178,10 @@ def request_budget_lookups(snapshot: Snapshot, old: IssuedKey | None) -> tuple[N
     the budget was not exhausted when it was last checked. A customer's new key also depends on a
     budget that is half spent. A lifetime limit, or a target without a configured limit, needs none.
     """
-    budget = build_configured_budget(snapshot, old)
-    if old is None or old.limit is None or budget is None:
+    limit = find_configured_limit(snapshot, old)
+    if old is None or old.limit is None or limit is None or limit.reset is None:
         return ()
-    is_lowered = old.limit < budget.limit_amount
-    if budget.limit.reset is None or not (is_lowered or budget.is_customer_limit):
+    if limit.amount is not None and old.limit >= limit.amount and not snapshot.target.is_customer:
         return ()
     key_hashes = (key.hash for key in snapshot.ledger.list_tracked_keys())
     return tuple(
@@ -169,24 +218,8 @@ def record_handover_spending(snapshot: Snapshot, before: Ledger, after: Ledger) 
     return after.with_retiring_key(replace(retiring, spending=get_key_spending(snapshot, served)))
 
 
-def get_enforced_budget(snapshot: Snapshot) -> Budget | None:
-    """Return the configured budget, or None if there is none or the served key is exempt.
-
-    This budget lowers limits and disables keys. It omits all exempt keys. Processes that share a
-    store must agree on that, or each would undo the other's changes.
-    """
-    served = snapshot.ledger.served
-    if served is not None and served.is_limit_exempt:
-        return None
-    return build_configured_budget(snapshot, snapshot.find_served_key(), counted=())
-
-
-def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
-    """Return a budget from the served key's own limit and spending, or None if it has no limit.
-
-    The result is also None if the key or its limit was not observed. A reading from before the
-    current period, or from its first `RESET_LAG`, counts as 0.
-    """
+def _build_served_key_budget(snapshot: Snapshot) -> Budget | None:
+    """Return a budget from the served key's own limit and spending, or None if none was seen."""
     key = snapshot.find_served_key()
     now = snapshot.earliest_now
     if snapshot.served is None or key is None or key.limit is None or not key.limits_known:
@@ -202,17 +235,18 @@ def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
     return Budget(limit, {key.hash: spent}, uncounted_byok=_get_uncounted_byok(limit, reading))
 
 
-def build_console_budget(snapshot: Snapshot) -> Budget | None:
-    """Return the shared budget, unless it is a guardrail's, which `guardrail_budgets` reports."""
-    budget = build_shared_budget(snapshot)
-    return budget if budget is not None and _find_console_limit(snapshot) is not None else None
+def has_spent_own_limit(snapshot: Snapshot) -> bool:
+    """Return whether the served key was seen to have spent the limit that it has at OpenRouter."""
+    return (own := _build_served_key_budget(snapshot)) is not None and own.is_exhausted()
 
 
-def build_shared_budget(snapshot: Snapshot) -> Budget | None:
-    """Return a periodic console limit or guardrail's budget that all keys share, or None.
+def find_shared_console_limit(snapshot: Snapshot) -> KeyLimit | None:
+    """Return the limit that all keys share, unless it is a guardrail's budget."""
+    return _find_shared_limit(snapshot) and _find_console_limit(snapshot)
 
-    If the served key was not observed, its recorded terms supply the limit.
-    """
+
+def _find_shared_limit(snapshot: Snapshot) -> KeyLimit | None:
+    """Return a periodic console limit or guardrail's budget that all keys share, or None."""
     ledger = snapshot.observed_ledger.ledger
     record = read_shared_limit(ledger) if ledger is not None else None
     if ledger is None or record is None or (served := ledger.served) is None:
@@ -224,26 +258,20 @@ def build_shared_budget(snapshot: Snapshot) -> Budget | None:
         return None
     if not served.created_by_rotator and served.created_at > ledger.first_seen:
         return None  # An operator who creates and pastes a key has chosen what it may spend.
-    limit = _find_shared_limit(snapshot)
+    limit = _find_console_limit(snapshot) or snapshot.guardrail_budget
     if limit is None or not limit.amount or limit.reset is None:
         return None
     suspended_until = find_sharing_suspension(snapshot) or record.suspended_until
-    if suspended_until is not None and snapshot.earliest_now < suspended_until:
-        return None
-    return _build_budget(snapshot, limit, ())
+    return None if suspended_until and snapshot.earliest_now < suspended_until else limit
 
 
 def _find_console_limit(snapshot: Snapshot) -> KeyLimit | None:
-    """Return the served key's whole limit, or None if it has none."""
+    """Return the served key's whole limit, as observed or else as recorded, if it has one."""
     served = snapshot.ledger.served
     if served is None or (key := snapshot.find_served_key() or served.terms) is None:
         return None
     amount = get_whole_amount(snapshot.ledger, served.hash, key)
     return None if amount is None else KeyLimit(amount, key.limit_reset, key.include_byok_in_limit)
-
-
-def _find_shared_limit(snapshot: Snapshot) -> KeyLimit | None:
-    return _find_console_limit(snapshot) or snapshot.guardrail_budget
 
 
 def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
@@ -258,7 +286,8 @@ def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
     observed = snapshot.find_served_key()
     if served is None:
         return None
-    reset = limit.reset if (limit := _find_shared_limit(snapshot)) is not None else None
+    limit = _find_console_limit(snapshot) or snapshot.guardrail_budget
+    reset = limit.reset if limit is not None else None
     leaked_until = (
         *(entry.disabled_at or now for entry in ledger.retiring if entry.compromised),
         *(entry.disabled_at or entry.since for entry in ledger.deleted if entry.compromised),
@@ -283,21 +312,3 @@ def has_configured_limit(snapshot: Snapshot) -> bool:
     """Return whether the configuration, rather than the served key itself, decides the limit."""
     keeps_own_limit = snapshot.served is not None and snapshot.served.is_limit_exempt
     return snapshot.target.key.limit is not None and not keeps_own_limit
-
-
-def get_effective_budget(snapshot: Snapshot) -> Budget | None:
-    """Return the budget to report: the configured one, or else that of the console limit.
-
-    Returns None if neither has a known limit, if the target has no ledger, or if it is no longer
-    configured.
-    """
-    if not snapshot.target.is_configured or snapshot.observed_ledger.ledger is None:
-        return None
-    if has_configured_limit(snapshot):
-        return build_configured_budget(snapshot, snapshot.find_served_key())
-    own = build_served_key_budget(snapshot)
-    key = snapshot.find_served_key()
-    if own is None or key is None:
-        return None
-    whole = replace(own.limit, amount=get_whole_amount(snapshot.ledger, key.hash, key))
-    return build_console_budget(snapshot) or replace(own, limit=whole)

@@ -9,7 +9,7 @@ from rotator.core.customers.settings import Customer, InvalidSettingError, Limit
 from rotator.core.formatting import format_exact_money, format_utc_day
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.budget_usage import compute_budget_usage
-from rotator.core.spending.target_budgets import get_effective_budget
+from rotator.core.spending.target_budgets import build_reported_budget
 from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.services.customers.changes import invalid_settings_error
@@ -45,7 +45,7 @@ def _compute_refill(
     regular = group.resolve_key_settings(replace(customer, limit_increase=None)).limit
     if regular is None or regular == inf:
         raise InvalidSettingError("has no limit to refill")
-    budget = get_effective_budget(snapshot) if snapshot is not None else None
+    budget = build_reported_budget(snapshot) if snapshot is not None else None
     if snapshot is None or budget is None or not budget.is_spending_known():
         raise InvalidSettingError(f"the spending in this period is unknown. {instead}")
     usage = compute_budget_usage(snapshot)
