@@ -2,7 +2,7 @@
 
 python -m bench.audit_trail [--days 365] [--runs 9] [--release VERSION]
 
-Exits with 1 if the long audit trail more than doubles the CPU time.
+Exits with 1 if the long audit trail adds more than 20% to the CPU time.
 """
 
 import argparse
@@ -23,7 +23,7 @@ from rotator.sandbox.openrouter.records import key_hash
 from rotator.sandbox.server import Sandbox
 from tests.compatibility.history import COMMITS
 
-MAX_RATIO = 2
+MAX_RATIO = 1.2
 INTERVAL = timedelta(minutes=15)
 """The time between the runs that `service install` schedules."""
 

@@ -1,19 +1,27 @@
 """The search for open intents pairs lines as text, and finds what parsing every line would find."""
 
 from copy import replace
+from datetime import timedelta
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
 from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.audit.format import parse_event
-from rotator.events import Result
+from rotator.events import Phase, Result, Resync
 from tests.support.paths import ROOT
-from tests.support.samples.audit_events import attention_event, encode_trail, intent, outcome
+from tests.support.samples.audit_events import START, attention_event, encode_trail, intent, outcome
 
 RELEASES = ROOT / "tests/compatibility/fixtures"
 LAST_LINE = encode_trail((attention_event(),))
 """Keeps a torn line in the file, because the writer truncates one at the end."""
+RESYNC = Resync(
+    phase=Phase.OUTCOME, op="1/resync", result=Result.DONE, keys=1, served=1, orphans=0, foreign=0
+)
+CHANGE = encode_trail((intent(), outcome()))
+IDLE_RUN = CHANGE + encode_trail((RESYNC,))
+CRASH = encode_trail((intent("crashed/disable"),))
 
 
 @pytest.fixture
@@ -72,3 +80,31 @@ def test_completed_changes_are_not_parsed(scan):
     with patch("rotator.adapters.audit.writer.parse_event", wraps=parse_event) as parse:
         assert scan(encode_trail((intent(), outcome()) * 50 + (intent("a/b"),))) == ["a/b"]
     assert parse.call_count == 1
+
+
+def count_bytes_read():
+    """Return how many bytes this thread has read so far, according to the kernel."""
+    return int(Path("/proc/thread-self/io").read_text().split()[1])
+
+
+def test_the_search_reads_no_more_after_a_year_of_runs_than_after_two_weeks(scan):
+    def measure(days):
+        before = count_bytes_read()
+        assert scan(IDLE_RUN * 96 * days, CRASH) == ["crashed/disable"]
+        return count_bytes_read() - before
+
+    assert 0 < measure(365) < 1.1 * measure(14)
+
+
+@pytest.mark.parametrize(
+    "later_events",
+    [
+        pytest.param(lambda: CHANGE * 4000, id="commands while nothing is scheduled"),
+        pytest.param(lambda: (CHANGE * 20 + IDLE_RUN) * 199, id="runs that left it open"),
+        pytest.param(lambda: IDLE_RUN * 600, id="frequent runs"),
+    ],
+)
+def test_an_intent_is_found_behind_later_events_whatever_the_time(scan, clock, later_events):
+    for years in (-1, 1):
+        clock.time = START + timedelta(days=365 * years)
+        assert scan(IDLE_RUN * 300, CRASH, later_events()) == ["crashed/disable"]
