@@ -6,6 +6,7 @@ instead of failing one target.
 """
 
 from datetime import UTC, datetime
+from typing import Any
 
 MIN_TIMESTAMP = datetime(1970, 1, 1, tzinfo=UTC)
 MAX_TIMESTAMP = datetime(2500, 1, 1, tzinfo=UTC)
@@ -17,17 +18,27 @@ def is_plausible_timestamp(at: datetime) -> bool:
     return MIN_TIMESTAMP <= at < MAX_TIMESTAMP
 
 
-def parse_timestamp(text: str) -> datetime:
-    """Parse an ISO 8601 timestamp from a stored document.
+def parse_timestamp(text: str, *, assume_utc: bool = False, any_year: bool = False) -> datetime:
+    """Parse an ISO 8601 timestamp. The defaults suit a stored document.
 
     Raises:
         ValueError: the text is malformed, has no time zone, or is outside the plausible range.
         TypeError: the value is not a string.
     """
     at = datetime.fromisoformat(text)
-    if at.tzinfo is None or not is_plausible_timestamp(at):
+    if assume_utc and at.tzinfo is None:
+        at = at.replace(tzinfo=UTC)
+    if at.tzinfo is None or not (any_year or is_plausible_timestamp(at)):
         raise ValueError(text)
     return at
+
+
+def parse_api_timestamp(value: Any, *, assume_utc: bool = False) -> datetime | None:
+    """Return a JSON value of a response as a time in UTC, in any year, or None if it is not one."""
+    try:
+        return parse_timestamp(value, assume_utc=assume_utc, any_year=True).astimezone(UTC)
+    except TypeError, ValueError, OverflowError:
+        return None
 
 
 def format_whole_seconds(at: datetime) -> str:

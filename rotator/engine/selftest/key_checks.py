@@ -1,9 +1,8 @@
 """The checks of what OpenRouter does with a new key and its settings."""
 
 from collections.abc import Iterator
-from contextlib import suppress
 from copy import replace
-from datetime import UTC, datetime
+from datetime import datetime
 from http import HTTPStatus
 from itertools import zip_longest
 
@@ -11,6 +10,7 @@ from rotator.core.formatting import short_hash
 from rotator.core.keys.grants import CREATOR_ACCESS_ADVICE
 from rotator.core.keys.marker import MAX_KEY_NAME_CHARS, parse_marker
 from rotator.core.keys.model import NewKeySpec
+from rotator.core.scheduling.timestamps import parse_api_timestamp
 from rotator.core.selftest import AssumptionResult, SelftestCheck
 from rotator.core.target import KeyTag
 from rotator.engine.selftest.account_checks import PAGE_SIZE
@@ -80,7 +80,7 @@ def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
     # Like a rotation, accept a response that omits a field, and a limit that is rounded down.
     fields = {**key.stored, **key.created}
     limit = parse_non_negative_number(fields.get("limit"))
-    expiry = _parse_timestamp(fields.get("expires_at"))
+    expiry = _extract_expiry(fields)
     if not limit or limit > MAX_LIMIT_DOLLARS:
         yield SelftestCheck.CREATE_KEY.failed(
             f"a limit of {MAX_LIMIT_DOLLARS} came back as {_format_limit_value(limit)}"
@@ -427,16 +427,13 @@ def _find_creators(run: SelftestRun) -> dict[str, str]:
 def _extract_settings(fields: JsonObject) -> dict[str, object]:
     """Return a key's settings in a form that can be compared, with the expiry parsed."""
     settings = {name: fields.get(name) for name in _SETTING_FIELDS}
-    return settings | {"expires_at": _parse_timestamp(fields.get("expires_at"))}
+    return settings | {"expires_at": _extract_expiry(fields)}
 
 
-def _parse_timestamp(value: object) -> datetime | None:
-    """Parse an ISO 8601 value to whole seconds, by default in UTC. Return None if it is invalid."""
-    if isinstance(value, str):
-        with suppress(ValueError):
-            instant = datetime.fromisoformat(value)
-            return instant.replace(tzinfo=instant.tzinfo or UTC, microsecond=0)
-    return None
+def _extract_expiry(fields: JsonObject) -> datetime | None:
+    """Return a key's expiry in whole seconds, or None if it is missing or invalid."""
+    expiry = parse_api_timestamp(fields.get("expires_at"), assume_utc=True)
+    return expiry and expiry.replace(microsecond=0)
 
 
 def _format_limit_value(limit: float | None) -> str:
