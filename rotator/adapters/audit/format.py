@@ -3,7 +3,6 @@
 A line is a JSON object in ASCII, with its keys in a fixed order and without whitespace.
 """
 
-import gzip
 import hashlib
 import json
 import re
@@ -11,8 +10,7 @@ import secrets
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from io import BufferedIOBase
-from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import Any, BinaryIO
 
 from rotator.errors import AuditUnavailableError
 from rotator.events import EVENT_TYPES, Event
@@ -146,11 +144,6 @@ def parse_event(line: bytes) -> dict[str, Any] | None:
     except ValueError, TypeError, KeyError, RecursionError:
         return None
     return record if has_time_and_seq and all(isinstance(text, str) for text in texts) else None
-
-
-def open_audit_file(path: Path) -> BinaryIO:
-    """Return an audit file as an open binary stream, decompressed if its name ends in ``.gz``."""
-    return cast("BinaryIO", gzip.open(path) if path.suffix == ".gz" else path.open("rb"))
 
 
 def iter_lines(file: BinaryIO | BufferedIOBase) -> Iterator[bytes]:

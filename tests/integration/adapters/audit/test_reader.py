@@ -85,6 +85,16 @@ def test_outcomes_can_be_filtered_by_target(path: Path) -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("name", "convert"), [("audit.jsonl.1", gzip.compress), ("audit.jsonl.1.gz", bytes)]
+)
+def test_compression_is_recognized_by_content_and_not_by_name(path: Path, name, convert) -> None:
+    path.with_name(name).write_bytes(convert(encode_trail(events(3))))
+    history = open_audit_history(path, START)
+    assert len(ops(history)) == 3
+    assert history.unreadable_files == {}
+
+
 def test_files_that_cannot_be_read_are_named(path: Path) -> None:
     assert open_audit_history(path, START).unreadable_files == {}, "there is none"
     path.mkdir()
