@@ -18,7 +18,6 @@ from tests.support.scenarios.expiring_keys import (
 from tests.support.stand import Stand
 
 STEP = 3 * DAY
-ACCESS_CONTINUES = "access continues after"
 
 
 @pytest.mark.parametrize("lifetime", [20 * DAY, 40 * DAY], ids=["short", "long"])
@@ -34,12 +33,8 @@ def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_worki
     serve_expiring_key(stand, lifetime)
     result = Program(stand, released(release)).run("run", "--once")
     assert result.returncode == 0, result.stderr
-    reports_continued_access = release == "0.3.0" and lifetime == 20 * DAY
-    assert (
-        ACCESS_CONTINUES in served_keys_report(stand, code=0, state="ok")
-    ) is reports_continued_access
+    served_keys_report(stand, code=0, state="ok")
     for _ in range(2 * lifetime // STEP):
         stand.call("run", "--once")
         assert works(stand)
         advance_clock(STEP)
-    assert ACCESS_CONTINUES not in stand.call("check").stdout

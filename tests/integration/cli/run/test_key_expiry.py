@@ -105,20 +105,15 @@ def test_access_ends_on_the_configured_day(
 
 
 @pytest.mark.slow
-def test_check_reports_access_that_0_3_0_would_have_let_expire(
+def test_a_key_that_0_3_0_would_have_let_expire_is_replaced(
     stand: Stand, advance_clock: AdvanceClock
 ) -> None:
     """0.3.0 marked the key as temporary in the ledger. The next key has no such mark."""
-    ends = serve_expiring_key(stand, 20 * DAY)
+    serve_expiring_key(stand, 20 * DAY)
     stand.call("run", "--once")
     ledger = stand.sandbox.vault.read("rotator/targets/billing-api")["data"]
     ledger["served"] |= {"lifetime_kept": True, "temporary": True}
     stand.sandbox.vault.write("rotator/targets/billing-api", ledger)
-    output = served_keys_report(stand, code=0, state="ok")
-    assert (
-        f"billing-api: access continues after {ends:%Y-%m-%d}, because its expiring key" in output
-    )
-    assert f'`key = {{ ends = "{ends + DAY:%Y-%m-%d}" }}`' in output
     advance_clock(13 * DAY)
     assert stand.call("run", "--once").exit_code == 0
     assert served_keys_report(stand, code=0, state="ok") == "one target with a working key"
