@@ -343,3 +343,15 @@ def test_the_daemon_logs_a_key_that_a_command_published(
             f"target billing-api: now serves key {stand.served()[:12]}, published by a command"
         )
         eventually(lambda: expected in caplog.text, "the log says so")
+
+
+def test_a_dry_run_of_all_targets_makes_no_more_openrouter_calls_for_more_targets(stand) -> None:
+    def count_key_calls(names):
+        stand.write(names)
+        stand.call("run", "--once")
+        stand.sandbox.calls.reset()
+        planned = stand.document("rotate", "--all", "--dry-run")["targets"]
+        assert [target["change"] for target in planned] == ["Rotate"] * len(names)
+        return sum(call.path.startswith("/api/v1/keys") for call in stand.sandbox.calls.last())
+
+    assert count_key_calls(["a"]) == count_key_calls(["a", "b", "c"])
