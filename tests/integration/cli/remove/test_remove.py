@@ -519,3 +519,13 @@ def test_a_file_with_the_revoked_key_gets_a_new_key(user, one_clock, days):
     assert "a new key with the revoked key's settings" in user.add(".env")
     assert user.key not in user.env.read_text()
     user.run("status")
+
+
+def test_remove_with_yes_reads_each_other_target_once(stand):
+    stand.write(["shop", "other"])
+    stand.call("run", "--once")
+    stand.sandbox.calls.reset()
+
+    assert stand.call("remove", "shop", "--yes").exit_code == 0
+
+    assert sum(call.path.endswith("/targets/other") for call in stand.sandbox.calls.last()) == 1
