@@ -95,6 +95,11 @@ def test_compression_is_recognized_by_content_and_not_by_name(path: Path, name, 
     assert history.unreadable_files == {}
 
 
+def test_an_unrelated_compressed_file_is_not_part_of_the_trail(path: Path) -> None:
+    path.with_name("audit.jsonl.sha256.gz").write_bytes(gzip.compress(b"abc  audit.jsonl\n"))
+    assert open_audit_history(path, START).unreadable_files == {}
+
+
 def test_files_that_cannot_be_read_are_named(path: Path) -> None:
     assert open_audit_history(path, START).unreadable_files == {}, "there is none"
     path.mkdir()
