@@ -1,7 +1,6 @@
 """Fault injection and request logging for the simulated APIs."""
 
 import asyncio
-import random
 import socket
 import struct
 import threading
@@ -11,6 +10,7 @@ from datetime import datetime
 from email.utils import format_datetime
 from enum import StrEnum
 from fnmatch import fnmatchcase
+from random import Random
 from typing import Any
 
 from msgspec import Struct, field
@@ -73,7 +73,7 @@ class _Rule(Struct):
     """An added fault, with its hit count and its own seeded random number generator."""
 
     fault: Fault
-    random: random.Random
+    random: Random
     hits: int = 0
     enabled: bool = True
 
@@ -106,7 +106,7 @@ class Faults:
     def add(self, fault: Fault) -> int:
         """Activate a fault and return its number, for use with `hits`."""
         with self._lock:
-            self._rules.append(_Rule(fault, random.Random(fault.seed)))
+            self._rules.append(_Rule(fault, Random(fault.seed)))
             return len(self._rules) - 1
 
     def clear(self) -> None:
