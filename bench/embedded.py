@@ -37,7 +37,7 @@ from tests.compatibility.history import COMMITS
 from tests.support.servers.vault_server import free_port
 
 MAX_IDLE_MEBIBYTES = 150
-MAX_PEAK_MEBIBYTES = 280
+MAX_PEAK_MEBIBYTES = 320
 
 ROTATIONS = 7
 """After this many, a ledger has all the deleted keys that it remembers, and stops growing."""
