@@ -96,7 +96,7 @@ MEASUREMENTS = {
     "suspend": Measurement("customer suspend", time_suspend, 3),
     "status": Measurement("status NAME", time_status, 2),
     "rotate": Measurement("rotate NAME", time_rotate, 2),
-    "leaked": Measurement("leaked", time_leaked, 2),
+    "leaked": Measurement("leaked", time_leaked, 4),  # It lists the account after the revocation.
     "spend": Measurement("spend NAME", time_spend, None),  # It has to list the whole account.
 }
 
