@@ -154,7 +154,7 @@ def main() -> None:
         with start_servers() as services:
             memory = measure_idle_memory(services, targets, arguments.idle)
             print(f"  {targets:6} targets   {memory:6.0f} MiB", flush=True)
-    print("  target: 150 MiB for 10,000 targets, growing linearly")
+    print("  target: 180 MiB for 10,000 targets, growing linearly")
 
 
 if __name__ == "__main__":

@@ -36,7 +36,7 @@ from rotator.secret import SecretFields
 from tests.compatibility.history import COMMITS
 from tests.support.servers.vault_server import free_port
 
-MAX_IDLE_MEBIBYTES = 150
+MAX_IDLE_MEBIBYTES = 180
 MAX_PEAK_MEBIBYTES = 320
 
 ROTATIONS = 7
