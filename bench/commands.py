@@ -10,7 +10,7 @@ import argparse
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import count
@@ -131,7 +131,7 @@ def install(
         yield time_sequence
 
 
-def compare_sizes(sequences: list[tuple[str, ...]], sizes: list[int], runs: int) -> None:
+def compare_sizes(sequences: Sequence[tuple[str, ...]], sizes: list[int], runs: int) -> None:
     """Print each command's CPU seconds for each size, on both stores."""
     for embedded, other_store in ((False, "store backup"), (True, "vault-policy")):
         with open_source(None) as source, ExitStack() as stack:
@@ -149,7 +149,7 @@ def compare_sizes(sequences: list[tuple[str, ...]], sizes: list[int], runs: int)
                     print(f"{line:48}", *(f"{seconds:7.2f}" for seconds in times), flush=True)
 
 
-def compare_with_previous(sequences: list[tuple[str, ...]], size: int, runs: int) -> None:
+def compare_with_previous(sequences: Sequence[tuple[str, ...]], size: int, runs: int) -> None:
     """Print each command's median ratios to the previous release and to its libraries' imports."""
     with ExitStack() as stack:
         sources = [stack.enter_context(open_source(release)) for release in (PREVIOUS, None)]
