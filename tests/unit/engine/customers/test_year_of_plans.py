@@ -19,15 +19,23 @@ DAYS = 365 if FULL else 20
 def test_no_customer_overspends_the_effective_limit_however_plans_change() -> None:
     shop = Shop(seed=3)
     year = shop.year
-    over: dict[tuple[str, KeySettings, datetime], float] = defaultdict(float)
+    over: dict[tuple[str, datetime, datetime], float] = defaultdict(float)
+    settings: dict[str, KeySettings] = {}
+    changed_at: dict[str, datetime] = {}
 
     def spends(target: Target, amount: float) -> None:
-        """Sum the spending above the current limit, except what an earlier limit allowed."""
+        """Sum the spending above the current limit, except what an earlier limit allowed.
+
+        Each change starts a new sum, because a customer who returns to a lower plan in the same
+        period has the higher limit until a poll again.
+        """
+        if settings.get(target.name) != target.key:
+            settings[target.name], changed_at[target.name] = target.key, year.now
         period_start = get_limit_period_start(target.key.resolve_limit_reset(None), year.now)
         days = year.spent[target.name].items()
         spent = sum(daily_amount for day, daily_amount in days if day >= period_start.date())
         beyond = spent - (target.key.limit or 0.0)
-        over[target.name, target.key, period_start] += min(amount, max(0.0, beyond))
+        over[target.name, changed_at[target.name], period_start] += min(amount, max(0.0, beyond))
 
     year.on_spend = spends
     changes = [
