@@ -40,7 +40,7 @@ from rotator.errors import (
 )
 
 _BATCH_SECONDS = 60
-_MAX_BATCH_FAILURES = 3
+_MAX_CONSECUTIVE_FAILURES = 3
 _RETRY_SECONDS = 300
 _REPORTED_AFTER_SECONDS = 900
 _MAX_WRITE_ATTEMPTS = 5
@@ -129,11 +129,12 @@ def _deliver(
     """Deliver one batch of events, and return the new records by target, and the errors."""
     results = {}
     errors: list[str] = []
+    consecutive_failures = 0
     name = hook.info.name
     deadline = context.clock.monotonic() + _BATCH_SECONDS
     for event in events:
         is_over = context.is_stopping() or context.clock.monotonic() > deadline
-        if is_over or len(errors) == _MAX_BATCH_FAILURES:
+        if is_over or consecutive_failures == _MAX_CONSECUTIVE_FAILURES:
             break
         try:
             context.hooks.run(hook.info, event.facts)
@@ -142,7 +143,9 @@ def _deliver(
             # A command's output may contain a secret, so it is neither stored nor notified.
             errors.append(error.cause if isinstance(error, CommandFailedError) else error.detail)
             results[event.target] = event.failed
+            consecutive_failures += 1
         else:
+            consecutive_failures = 0
             percent = event.delivered.percent
             log.info("target %s: the %s accepted the threshold %d%%", event.target, name, percent)
             results[event.target] = event.delivered

@@ -59,7 +59,10 @@ class Hook(Frozen):
     notify: Callable[[str, str], str] | None = None
 
     def applies_to(self, target: str) -> bool:
-        """Return whether the target's name matches one of the hook's glob patterns."""
+        """Return whether a pattern matches the target, or a threshold hook names its group."""
+        # Other hooks run commands for each new key, which a group's name has never caused.
+        if self.table.at and target.partition("/")[0] in self.table.targets:
+            return True
         return any(fnmatchcase(target, pattern) for pattern in self.table.targets)
 
     def run(self, facts: HookFacts, key: Secret | None = None) -> str:

@@ -88,6 +88,23 @@ def test_a_backend_hears_of_each_threshold_and_again_after_an_increase(stand, ba
     assert take(backend) == [("acme", 80, 4, 5)]
 
 
+@pytest.mark.parametrize(("pattern", "count"), [("customers", 1), ("customers/*", 1), ("acme", 0)])
+def test_a_threshold_hook_can_name_a_group(stand, backend, pattern, count):
+    set_up(stand, backend.url())
+    stand.path.write_text(f'{stand.path.read_text()}targets = ["{pattern}"]\n')
+    spend(stand, 2)
+    run(stand, "run", "--once")
+    assert len(take(backend)) == count
+    assert ("no target matches" in stand.call("check", "--offline").output) == (not count)
+
+
+def test_another_hook_that_names_a_group_gets_a_warning(stand):
+    hook = '[[hook]]\non = "published"\ncall = ["true"]\ntargets = ["customers"]\n'
+    stand.write([], more=GROUP + hook)
+    output = " ".join(stand.call("check", "--offline").output.split())
+    assert "no target matches 'customers': for the group's customers, write 'customers/*'" in output
+
+
 def test_a_command_gets_an_applications_event_as_variables(embedded):
     output = embedded.folder / "event"
     script = f"echo $ROTATOR_TARGET,$ROTATOR_MEMBER,$ROTATOR_PERCENT,$ROTATOR_UNTIL >> {output}"

@@ -253,3 +253,9 @@ def test_during_an_outage_of_the_store_events_wait():
     assert report_failing_hooks(backend.context, backend.clock.now()) is None
     backend.harness.faults.choose = lambda *_: None
     assert backend.poll() == ["a"]
+
+
+def test_a_receiver_that_rejects_some_events_gets_the_whole_batch():
+    backend = Backend(*"abcdefghijkl")
+    backend.rejected = set("abdeghj")
+    assert backend.poll() == list("abcdefghijkl")
