@@ -30,6 +30,10 @@ def test_a_reported_leak_hides_no_outdated_list_whose_reverted_writes_were_never
     assert not find_failure(events)
 
 
+def test_a_lost_response_during_a_repair_loses_no_warning_about_an_outdated_list() -> None:
+    _check_seeds(range(1799500256, 1799500257))
+
+
 @pytest.mark.slow
 @pytest.mark.full
 def test_each_customers_access_matches_the_latest_instruction_for_many_more_seeds() -> None:

@@ -1,5 +1,6 @@
 """An outdated copy of a customer list is detected and repaired, despite races and crashes."""
 
+from contextlib import suppress
 from copy import replace
 from datetime import timedelta
 from typing import Any
@@ -12,8 +13,10 @@ from rotator.core.target import AccessState, SafetyThreshold
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.customers.store import roster_document_name
+from rotator.errors import RotatorError
 from tests.support.engine.harness import EngineHarness
-from tests.support.fakes.faults import Faults, Kind, ProcessDeath, next_write
+from tests.support.fakes.audit import FakeAudit
+from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.customers.builders import by_name, group
 
@@ -34,8 +37,12 @@ class Company:
 
     def process(self) -> tuple[Faults, Context]:
         faults = Faults(self.harness.clock.now, self.harness.clock.sleep)
-        stores = FakeSecrets(self.vault, faults), FakeLedgers(self.vault, faults)
-        return faults, replace(self.harness.context, secrets=stores[0], ledgers=stores[1])
+        return faults, replace(
+            self.harness.context,
+            secrets=FakeSecrets(self.vault, faults),
+            ledgers=FakeLedgers(self.vault, faults),
+            audit=FakeAudit(self.harness.trail, faults),
+        )
 
     def sync_each(self, *lists: dict[str, Any]) -> CustomerRegistry:
         """Write the lists in order, and sync in a new process after each write."""
@@ -130,6 +137,14 @@ def test_a_list_is_accepted_if_an_earlier_version_was_destroyed(company: Company
     assert not inactive_targets(company.sync_each(FIRST))
 
 
+def test_a_destroyed_version_before_two_without_a_change_hides_no_stale_list(
+    company: Company,
+) -> None:
+    company.vault.put(LIST, LAST)
+    company.vault.destroy(LIST, len(company.vault.paths[LIST]))
+    assert inactive_targets(company.sync_once(LAST, LAST, FIRST)) == {"shop/acme", "shop/beta"}
+
+
 def test_a_list_is_accepted_if_there_were_more_writes_than_vault_keeps(company: Company) -> None:
     changes = [LAST | {"gamma": {**ON, "limit": number}} for number in range(1, 12)]
     assert not inactive_targets(company.sync_once(*changes, FIRST))
@@ -147,13 +162,97 @@ def test_a_customer_who_signs_up_during_a_repair_is_kept(company: Company) -> No
 
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
 def test_a_crash_during_a_repair_reactivates_no_customer(company: Company, kind: Kind) -> None:
-    company.faults.choose = next_write(kind)
+    company.faults.choose = nth("vault.write", 1, kind)
     with pytest.raises(ProcessDeath):
         company.sync_each(FIRST)
     groups = CustomerRegistry([SHOP], writable=True)
     groups.sync(company.context)
     assert inactive_targets(groups) == {"shop/acme", "shop/beta"}
     assert company.vault.current(LIST) == LAST
+
+
+def stale_write_ids(groups: CustomerRegistry) -> list[str]:
+    """Return the ids of the warnings about an outdated list, which name the list's version."""
+    return [alert_id for text, alert_id in groups.warnings().items() if "outdated copy" in text]
+
+
+def company_with_stale_list() -> Company:
+    """Return a company whose list has an outdated copy as its latest version, not yet synced."""
+    company = Company()
+    company.sync_each(FIRST, FIRST | {"acme": OFF}, LAST)
+    company.vault.put(LIST, FIRST)
+    return company
+
+
+STALE_WRITE_ID = f"shop {LIST} old 6"
+"""Three writes precede the copy, and two with which a new process announced a changed roster."""
+
+
+def calls_of_a_repair() -> range:
+    company = company_with_stale_list()
+    faults, context = company.process()
+    CustomerRegistry([SHOP], writable=True).sync(context)
+    return range(1, len(faults.calls) + 1)
+
+
+@pytest.mark.parametrize(
+    "kind", [Kind.ERROR, Kind.UNSETTLED, Kind.NO_EFFECT_LOST, Kind.DIE_BEFORE, Kind.DIE_AFTER]
+)
+def test_a_fault_at_any_call_of_a_repair_loses_no_warning(kind: Kind) -> None:
+    for call in calls_of_a_repair():
+        company = company_with_stale_list()
+        faults, context = company.process()
+        faults.plan[call] = kind
+        with suppress(RotatorError, ProcessDeath):
+            CustomerRegistry([SHOP], writable=True).sync(context)
+        assert faults.hit
+        groups = company.sync_once()
+        assert stale_write_ids(groups) == [STALE_WRITE_ID], faults.calls
+        assert inactive_targets(groups) == {"shop/acme", "shop/beta"}
+        assert company.vault.current(LIST) == LAST
+        # The warning says that a repeat applies the copy, which needs the roster's record.
+        assert not inactive_targets(company.sync_once(FIRST))
+
+
+def test_a_process_that_syncs_at_any_point_of_a_concurrent_repair_warns_too() -> None:
+    def sync_both(call: int) -> list[CustomerRegistry]:
+        company = company_with_stale_list()
+        both = [CustomerRegistry([SHOP], writable=True) for _ in range(2)]
+        faults, context = company.process()
+
+        def before_each(*_: object) -> None:
+            if len(faults.calls) + 1 == call:
+                both[1].sync(company.context)
+
+        faults.before_each = before_each
+        both[0].sync(context)
+        assert company.vault.current(LIST) == LAST
+        return both
+
+    for call in calls_of_a_repair():
+        assert list(map(stale_write_ids, sync_both(call))) == [[STALE_WRITE_ID]] * 2, call
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        ([LAST], [STALE_WRITE_ID]),
+        ([LAST | {"new": ON}], [STALE_WRITE_ID]),
+        ([LAST | {"acme": ON}], [STALE_WRITE_ID]),
+        ([LAST | {"acme": ON}, FIRST], []),
+    ],
+    ids=["no change", "sign-up", "one of its changes", "all of its changes"],
+)
+def test_after_a_crashed_repair_the_warning_lasts_until_the_changes_are_made_explicitly(
+    later: list[dict[str, Any]], expected: list[str]
+) -> None:
+    company = company_with_stale_list()
+    company.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
+    with pytest.raises(ProcessDeath):
+        company.sync_once()
+    assert company.vault.current(LIST) == LAST
+    assert stale_write_ids(company.sync_once(*later)) == expected
+    assert company.vault.current(LIST) == later[-1]
 
 
 def test_only_one_of_two_processes_repairs_the_list_and_both_warn(company: Company) -> None:
