@@ -287,10 +287,8 @@ async def receive_threshold(request: Request) -> Response:
     customer = next((one for one in customers.values() if one.id == event["member"]), None)
     if customer is not None and event["id"] not in handled_events:  # An event can arrive twice.
         handled_events.add(event["id"])
-        customer.inbox.append(
-            f"You have used {event['percent']}% of your plan: "
-            f"${event['spent']:.2f} of ${event['limit']:.2f}."
-        )
+        left = f"Your plan is running low: ${event['limit'] - event['spent']:.2f} is left."
+        customer.inbox.append(NOTICES["limit_spent"] if event["percent"] == 100 else left)
     return Response(status_code=204)
 
 

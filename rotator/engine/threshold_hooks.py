@@ -22,7 +22,7 @@ from rotator.core.spending.threshold_events import (
     ThresholdRecord,
     plan_events,
 )
-from rotator.core.target import AccessState, ThresholdHook
+from rotator.core.target import AccessState, Target, ThresholdHook
 from rotator.engine.context import Context, log
 from rotator.engine.storage.threshold_records import (
     HookState,
@@ -65,24 +65,32 @@ class ThresholdDispatcher:
         if not (hooks := context.hooks.list_threshold_hooks()):
             return False
         now = context.clock.now()
-        active = {
-            snapshot.target.name: usage
+        targets = {
+            snapshot.target.name: snapshot.target
             for snapshot in snapshots
             if snapshot.access is AccessState.ACTIVE and (usage := usages.get(snapshot.target.name))
             # If listings fail, the figures can outlast their period, whose records are dropped.
             if usage.resets_at is None or now < usage.resets_at
         }
+        active = {name: usages[name] for name in targets}
         has_more = False
         for hook in hooks:
-            plan = partial(plan_events, hook, active, listed_at)
             known = self._stored
+            plan = partial(plan_events, hook, active, listed_at)
             if known and not (hook.info.id in known.hooks or any(plan(known.select(hook)))):
                 continue
             try:
                 self._stored = stored = read_thresholds(context)
+                records = stored.select(hook)
+                current = {
+                    name: usage
+                    for name, usage in active.items()
+                    if not _is_outdated(context, targets[name], usage, records.get(name))
+                }
+                events, renewals = plan_events(hook, current, listed_at, records)
                 # A shutdown waits for the results to be recorded, or a restart would repeat them.
                 with context.fleet.shutdown.track_change():
-                    has_more |= self._run_batch(context, hook, stored, *plan(stored.select(hook)))
+                    has_more |= self._run_batch(context, hook, stored, events, renewals)
             except (ServiceError, AuditUnavailableError) as error:
                 log.warning("failed to record threshold events, will retry: %s", error)
         return has_more
@@ -103,8 +111,13 @@ class ThresholdDispatcher:
         is_reserved = stored.now < state.reserved_until <= stored.now + 2 * reservation
         if is_reserved or not (events or renewals or hook_id in stored.hooks):
             return False
-        reserved = state._replace(reserved_until=stored.now + reservation)
+        reserved = (
+            state._replace(reserved_until=stored.now + reservation) if events else HookState()
+        )
         if not write_thresholds(context, stored, hook_id, reserved, renewals):
+            return False
+        if not events:
+            self._stored = read_thresholds(context)
             return False
         results, errors = _deliver(context, hook, events)
         has_more = len(results) < len(events) and not errors
@@ -121,6 +134,18 @@ class ThresholdDispatcher:
                 self._stored = read_thresholds(context)
                 return has_more
         raise TransientError(STORE, "record threshold events", "other processes keep writing them")
+
+
+def _is_outdated(
+    context: Context, target: Target, usage: BudgetUsage, record: ThresholdRecord | None
+) -> bool:
+    """Return whether the figures predate a change of the limit that another process has recorded.
+
+    A payment would otherwise seem to be taken back, and the customer would get 100 again.
+    """
+    if record is None or not record.base or record.limit == usage.limit:
+        return False
+    return context.refresh_target(target).key.limit != usage.configured_limit
 
 
 def _deliver(

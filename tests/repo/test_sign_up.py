@@ -222,7 +222,10 @@ def test_the_shop_takes_a_customer_through_thresholds_a_new_key_and_an_upgrade(s
         (customer,) = module.customers.values()
         first = customer.key_hash
 
-        for amount, warning in ((6, "80% of your plan: $6.00 of $7.00"), (1, "100% of your plan")):
+        for amount, warning in (
+            (6, "running low: $1.00 is left"),
+            (1, '"message">Your plan is used up'),
+        ):
             stand.sandbox.account.spend(first, amount)
             eventually(lambda text=warning: text in visitor.get("/").text, warning)
 

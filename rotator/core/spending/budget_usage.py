@@ -47,6 +47,7 @@ class BudgetUsage(Frozen):
         exemption: says that a key is exempt from the limit and what ends that, or is "".
         lifetime_spent: what a lifetime limit would count as spent, or None if that is unknown.
         is_served_key_only: whether the limit is the served key's own, so that old keys do not count.
+        configured_limit: the target's setting from which `limit` was computed, or None.
     """
 
     spent_this_month: float = 0.0
@@ -60,6 +61,7 @@ class BudgetUsage(Frozen):
     exemption: str = ""
     lifetime_spent: float | None = None
     is_served_key_only: bool = False
+    configured_limit: float | None = None
 
     @property
     def spent_fraction(self) -> float:
@@ -105,8 +107,11 @@ def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None)
     terms = key or (snapshot.served.terms if snapshot.served else None)
     unenforced = build_new_key_budget(snapshot, terms, exempt) if exempt else None
     budget = unenforced or budget
+    configured = snapshot.target.key.limit
     if budget is None or budget.limit_amount == inf:
-        return BudgetUsage(remaining=remaining, lifetime_spent=lifetime_spent)
+        return BudgetUsage(
+            remaining=remaining, lifetime_spent=lifetime_spent, configured_limit=configured
+        )
     reset = budget.limit.reset
     return BudgetUsage(
         spent_against_limit=budget.total_spent,
@@ -119,6 +124,7 @@ def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None)
         is_served_key_only=unenforced is None and not counts_all_keys(snapshot),
         exemption=describe_exemption(snapshot),
         lifetime_spent=lifetime_spent,
+        configured_limit=configured,
     )
 
 

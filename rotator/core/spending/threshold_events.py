@@ -7,11 +7,12 @@ justifies it, so a retry never carries outdated figures.
 import hashlib
 from collections.abc import Mapping
 from datetime import datetime, timedelta
+from math import inf
 from operator import itemgetter
 from typing import NamedTuple
 
 from rotator.core.formatting import format_timestamp
-from rotator.core.keys.model import get_limit_period_start, is_near_reset
+from rotator.core.keys.model import MAX_LIMIT_USD, get_limit_period_start, is_near_reset
 from rotator.core.spending.budget_usage import BudgetUsage
 from rotator.core.spending.usage import REPORT_DECIMALS
 from rotator.core.target import HookEvent, HookFacts, ThresholdHook, parse_customer_ref
@@ -20,14 +21,19 @@ _LIFETIME_RETENTION = timedelta(days=90)
 
 
 class ThresholdRecord(NamedTuple):
-    """The last event that one hook has accepted about one target. Times are Unix times.
+    """One target's limit, and the last event that one hook has accepted. Times are Unix times.
+
+    A target has a record before its first event, because only the record shows a raise.
 
     Attributes:
         until: the end of the limit's period, or 0 for a lifetime limit.
         expires: when the record is dropped. No process drops a record because it does not know the
             hook or the target, which another configuration of the installation may have.
-        percent: the event's threshold, or 0 before the first event.
+        percent: the event's threshold, or 0 if there was none since the limit was last raised.
+        limit: the limit at the latest listing.
         failed_at: when the next event last failed, or 0.
+        base: what was spent at the last raise. Thresholds are shares of the rest of the limit.
+        cuts: how often a raised limit was lowered in this period, so that no id is repeated.
     """
 
     until: int
@@ -35,6 +41,8 @@ class ThresholdRecord(NamedTuple):
     percent: int = 0
     limit: float = 0.0
     failed_at: int = 0
+    base: float = 0.0
+    cuts: int = 0
 
 
 class ThresholdEvent(NamedTuple):
@@ -52,7 +60,7 @@ def plan_events(
     at: datetime,
     records: Mapping[str, ThresholdRecord],
 ) -> tuple[list[ThresholdEvent], dict[str, ThresholdRecord]]:
-    """Return a hook's due events, and the records to renew because their limit still exists.
+    """Return a hook's due events, and the records that change without an event.
 
     `at` is the time of the listing behind `usages`. New events are first, and the others take turns,
     so that a rejected event holds up no other.
@@ -65,35 +73,71 @@ def plan_events(
     events = []
     renewals = {}
     for name, usage in usages.items():
-        record = records.get(name)
-        spent_percent = round(100 * usage.spent_fraction, REPORT_DECIMALS)
-        percent = max((share for share in hook.at if share <= spent_percent), default=0)
-        if not (percent or record) or usage.limit is None or usage.reset in unreliable:
+        stored = records.get(name)
+        if stored and usage.configured_limit == inf and stored.limit < MAX_LIMIT_USD:
+            # No limit is a raise too, whose end may stop the target. JSON has no infinity.
+            renewals[name] = _follow_limit(stored, MAX_LIMIT_USD, stored.limit, stored.expires)
+        if not usage.limit or usage.reset in unreliable:
             continue
         until = int(usage.resets_at.timestamp()) if usage.resets_at else 0
         expires = until or int(renewed_until.timestamp())
-        if record is None or record.until != until:
-            record = ThresholdRecord(until, expires)
-        elif record.expires < expires:
-            record = renewals[name] = record._replace(expires=expires)
-        # The second comparison is for a raised limit, whose thresholds are higher amounts.
-        is_new = percent > record.percent or percent * usage.limit > record.percent * record.limit
-        if is_new and hook.applies_to(name):
-            facts = _build_facts(name, usage, percent, at)
-            delivered = ThresholdRecord(until, expires, percent, usage.limit)
+        if stored is not None and stored.until == until:
+            record = _follow_limit(stored, usage.limit, usage.spent_against_limit, expires)
+        elif hook.applies_to(name):
+            # A first payment is added to what the customer has spent on other plans.
+            is_prepaid = not until and parse_customer_ref(name) is not None
+            base = usage.spent_against_limit if is_prepaid else 0.0
+            record = ThresholdRecord(until, expires, limit=usage.limit, base=base)
+        else:
+            continue
+        if record != stored:
+            renewals[name] = record
+        if (percent := _find_reached_threshold(hook, usage, record)) > record.percent:
+            facts = _build_facts(name, usage, percent, record.cuts, at)
+            delivered = record._replace(percent=percent, failed_at=0)
             failed = record._replace(failed_at=int(at.timestamp()))
             events.append((record.failed_at, ThresholdEvent(name, facts, delivered, failed)))
     return [event for _, event in sorted(events, key=itemgetter(0))], renewals
 
 
-def _build_facts(target: str, usage: BudgetUsage, percent: int, at: datetime) -> HookFacts:
-    """Return what the hook receives. The `id` needs no state, so it survives a lost record."""
+def _follow_limit(
+    record: ThresholdRecord, limit: float, spent: float, expires: int
+) -> ThresholdRecord:
+    """Return the record for the current limit. A raise starts the thresholds again."""
+    if limit > record.limit:
+        # Spending above the former limit has followed the raise, unless `base` shows otherwise.
+        record = record._replace(percent=0, base=min(spent, max(record.limit, record.base)))
+    elif limit < record.limit:
+        base = spent if spent >= limit else min(spent, record.base)
+        record = record._replace(base=base, cuts=record.cuts + bool(record.base))
+    elif expires <= record.expires:
+        return record
+    return record._replace(limit=limit, expires=max(expires, record.expires))
+
+
+def _find_reached_threshold(
+    hook: ThresholdHook, usage: BudgetUsage, record: ThresholdRecord
+) -> int:
+    """Return the highest threshold that is reached, or 0."""
+    left = record.limit - usage.spent_against_limit
+    if usage.is_exhausted or left <= 0:
+        return max(hook.at)
+    spent = max(0.0, usage.spent_against_limit - record.base)
+    percent = round(100 * spent / (spent + left), REPORT_DECIMALS)
+    return max((share for share in hook.at if share <= percent), default=0)
+
+
+def _build_facts(
+    target: str, usage: BudgetUsage, percent: int, cuts: int, at: datetime
+) -> HookFacts:
+    """Return what the hook receives. Without `cuts`, the `id` survives a lost record."""
     customer = parse_customer_ref(target)
     limit = float(usage.limit or 0)
     until = format_timestamp(usage.resets_at)
+    identity = f"{target} {percent} {limit} {until}" + (f" {cuts}" if cuts else "")
     return {
         "event": str(HookEvent.THRESHOLD),
-        "id": hashlib.sha256(f"{target} {percent} {limit} {until}".encode()).hexdigest()[:32],
+        "id": hashlib.sha256(identity.encode()).hexdigest()[:32],
         "target": target,
         "member": customer.customer_id if customer else None,
         "percent": percent,

@@ -1,6 +1,6 @@
 """Stores what each `threshold` hook has accepted, and whether the hook is reserved or failing."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple, get_type_hints
 
@@ -13,6 +13,12 @@ from rotator.structs import Frozen
 
 _DOCUMENT = spend_document_name("thresholds")
 _HOOK_RETENTION_SECONDS = 31 * 86400
+_ENTRY_LENGTH = 5
+_SECOND_ENTRY = "+"
+"""Precedes the key of the entry that has a record's `cuts` and `base`, as its third and fourth field.
+
+0.22.0 drops a longer entry, but keeps this one as the record of an unknown hook.
+"""
 
 
 class HookState(NamedTuple):
@@ -51,7 +57,12 @@ def read_thresholds(context: Context) -> StoredThresholds:
     stored = read_chunked_document(context.ledgers, _DOCUMENT)
     document = stored.document or {}
     records: dict[str, dict[str, ThresholdRecord]] = {}
-    for key, record in _decode(document.get("targets"), ThresholdRecord).items():
+    entries = _decode(document.get("targets"), ThresholdRecord)
+    for key, record in entries.items():
+        if key.startswith(_SECOND_ENTRY):
+            continue
+        if (second := entries.get(_SECOND_ENTRY + key)) and second.until == record.until:
+            record = record._replace(cuts=second.percent, base=second.limit)  # noqa: PLW2901
         hook, _, target = key.partition(" ")
         records.setdefault(hook, {})[target] = record
     states = _decode(document.get("hooks"), HookState)
@@ -75,20 +86,27 @@ def write_thresholds(
             if entry.reserved_until + _HOOK_RETENTION_SECONDS > stored.now
         },
         "targets": {
-            f"{hook_id} {target}": list(record)
+            key: entry
             for hook_id, by_target in records.items()
             for target, record in by_target.items()
             if record.expires > stored.now
+            for key, entry in _encode(f"{hook_id} {target}", record)
         },
     }
     return write_chunked_document(context, _DOCUMENT, document, stored.version, "spending")
 
 
+def _encode(key: str, record: ThresholdRecord) -> Iterator[tuple[str, list[float]]]:
+    yield key, list(record[:_ENTRY_LENGTH])
+    if record.base or record.cuts:
+        yield _SECOND_ENTRY + key, [record.until, record.expires, record.cuts, record.base, 0]
+
+
 def _decode[T: (HookState, ThresholdRecord)](entries: Any, kind: type[T]) -> dict[str, T]:
     """Parse a field's entries. A damaged entry counts as missing, which only repeats an event."""
-    types = get_type_hints(kind).values()
+    types = list(get_type_hints(kind).values())[:_ENTRY_LENGTH]
     decoded = {}
     for key, entry in entries.items() if isinstance(entries, Mapping) else ():
         with suppress(TypeError, ValueError, OverflowError):
-            decoded[key] = kind._make(to(value) for to, value in zip(types, entry, strict=True))
+            decoded[key] = kind(*(to(value) for to, value in zip(types, entry, strict=True)))
     return decoded

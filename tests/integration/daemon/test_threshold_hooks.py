@@ -85,7 +85,13 @@ def test_a_backend_hears_of_each_threshold_and_again_after_an_increase(stand, ba
     assert not backend.messages
     spend(stand, 2)
     run(stand, "run", "--once")
-    assert take(backend) == [("acme", 80, 4, 5)]
+    assert not backend.messages, "a third of the increase is left"
+    spend(stand, 0.5)
+    run(stand, "run", "--once")
+    assert take(backend) == [("acme", 80, 4.5, 5)]
+    run(stand, "customer", "set", "acme", "--limit", "default")
+    run(stand, "run", "--once")
+    assert take(backend) == [("acme", 100, 4.5, 2)]
 
 
 @pytest.mark.parametrize(("pattern", "count"), [("customers", 1), ("customers/*", 1), ("acme", 0)])

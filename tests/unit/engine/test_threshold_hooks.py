@@ -9,6 +9,7 @@ import pytest
 from rotator.core.keys.model import get_limit_period_end
 from rotator.core.secret_size import MAX_SECRET_BYTES, measure_json_bytes
 from rotator.core.spending.budget_usage import BudgetUsage
+from rotator.core.spending.threshold_events import ThresholdRecord
 from rotator.core.target import AccessState, HookEvent, HookInfo, ThresholdHook
 from rotator.engine.storage.documents import write_document
 from rotator.engine.storage.threshold_records import read_thresholds
@@ -26,12 +27,14 @@ class Backend:
     def __init__(self, *names, reset="monthly"):
         self.harness = EngineHarness()
         self.clock = self.harness.clock
-        self.context = replace(self.harness.context, hooks=self)
+        self.context = replace(self.harness.context, hooks=self, refresh_target=self.refresh_target)
         self.dispatcher = ThresholdDispatcher()
         info = HookInfo(id="0123456789abcdef", on=HookEvent.THRESHOLD)
         self.hooks = (ThresholdHook(info, (80, 100), timedelta(minutes=10), bool),)
         self.spent = dict.fromkeys(names, 2.0)
         self.reset = reset
+        self.limit = 2.0
+        self.refreshes = 0
         self.suspended = set()
         self.rejected = set()
         self.attempts = []
@@ -40,19 +43,24 @@ class Backend:
     def list_threshold_hooks(self):
         return self.hooks
 
+    def refresh_target(self, _):
+        self.refreshes += 1
+        return SimpleNamespace(key=SimpleNamespace(limit=self.limit))
+
     def run(self, hook, facts):
         self.attempts.append(facts["target"])
         self.during_event()
         if facts["target"] in self.rejected:
             raise CommandFailedError("curl", "exit code 22", "token hunter2")
 
-    def poll(self, minutes=0, *, is_other_process=False, listed_at=None):
+    def poll(self, minutes=0, *, is_other_process=False, listed_at=None, known_limit=None):
         """Return the targets about which the hook was called."""
         self.clock.advance(timedelta(minutes=minutes))
         at = listed_at or self.clock.now()
         end = get_limit_period_end(self.reset, at)
+        limit = known_limit or self.limit
         usages = {
-            name: BudgetUsage(0.0, spent, 2.0, self.reset, resets_at=end)
+            name: BudgetUsage(0.0, spent, limit, self.reset, resets_at=end, configured_limit=limit)
             for name, spent in self.spent.items()
         }
         snapshots = [
@@ -91,12 +99,37 @@ def test_without_a_hook_the_store_is_not_asked():
     assert len(backend.harness.faults.calls) == calls
 
 
-def test_without_an_event_nothing_is_written():
-    backend = Backend("a")
-    backend.spent["a"] = 1.0
-    backend.poll()
-    assert read_thresholds(backend.context).version == 0
+def test_without_an_event_only_a_new_limit_is_written():
+    backend = Backend("a", "b")
+    for limit, version in ((20.0, 1), (20.0, 1), (30.0, 2), (30.0, 2)):
+        backend.limit = limit
+        backend.spent["a"] += 1
+        assert backend.poll(1) == []
+        assert read_thresholds(backend.context).version == version
     assert backend.problems() == []
+    assert backend.refreshes == 0
+
+
+def test_a_process_that_has_missed_a_payment_does_not_take_it_back():
+    backend = Backend("a", reset=None)
+    assert backend.poll() == ["a"]
+    backend.limit = 12.0
+    assert backend.poll(1) == []
+    assert backend.poll(1, is_other_process=True, known_limit=2.0) == []
+    backend.spent["a"] = 9.9
+    assert backend.poll(1, is_other_process=True) == []
+    assert backend.refreshes == 1
+    backend.limit = 2.0  # a refund
+    assert backend.poll(1, is_other_process=True) == ["a"]
+
+
+def test_a_second_entry_from_another_period_is_ignored():
+    backend = Backend("a")
+    key = f"{backend.hooks[0].info.id} a"
+    entries = {key: [7, 2**40, 0, 2.0, 0], f"+{key}": [0, 2**40, 3, 1.5, 0]}
+    write_document(backend.context, DOCUMENT, {"targets": entries}, 0, "left by 0.22.0")
+    records = read_thresholds(backend.context).records
+    assert records == {backend.hooks[0].info.id: {"a": ThresholdRecord(7, 2**40, 0, 2.0)}}
 
 
 def test_10000_customers_fit_and_a_poll_without_an_event_costs_one_request():

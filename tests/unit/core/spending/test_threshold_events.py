@@ -2,6 +2,7 @@
 
 from copy import replace
 from datetime import UTC, datetime, timedelta
+from math import inf
 
 import pytest
 
@@ -25,14 +26,22 @@ def plan(figures, record=None, at=AT, hook=HOOK):
     return plan_events(hook, {ACME: figures}, at, {ACME: record} if record else {})
 
 
+def follow(*figures, reset="monthly"):
+    """Yield the facts that each pair of spending and limit causes, or None. Nothing is spent first."""
+    record = None
+    for spent, limit in ((0, figures[0][1]), *figures):
+        shown = usage(spent, limit, reset) if limit != inf else BudgetUsage(configured_limit=inf)
+        events, renewals = plan(shown, record)
+        record = events[0].delivered if events else renewals.get(ACME, record)
+        yield events[0].facts if events else None
+
+
 def deliver(*figures, reset="monthly"):
-    """Return the threshold that each pair of spending and limit causes, or 0."""
-    record, sent = None, []
-    for spent, limit in figures:
-        events, _ = plan(usage(spent, limit, reset), record)
-        record = events[0].delivered if events else record
-        sent.append(sum(event.facts["percent"] for event in events))
-    return sent
+    return [facts["percent"] if facts else 0 for facts in follow(*figures, reset=reset)][1:]
+
+
+def list_ids(*figures):
+    return [facts["id"] for facts in follow(*figures) if facts]
 
 
 @pytest.mark.parametrize("reset", ["monthly", None])
@@ -42,16 +51,60 @@ def deliver(*figures, reset="monthly"):
         pytest.param([(1.13, 2), (1.14, 2), (1.5, 2), (1.6, 2)], [0, 57, 0, 80], id="exact"),
         pytest.param([(3, 2), (4, 2)], [100, 0], id="jump"),
         pytest.param([(1.7, 2), (0, 2), (1.2, 2), (1.7, 2)], [80, 0, 0, 0], id="stale figures"),
-        pytest.param([(2, 2), (2, 50), (40, 50)], [100, 0, 80], id="upgrade"),
+        pytest.param([(2, 2), (2, 50), (40, 50), (40.4, 50)], [100, 0, 57, 80], id="upgrade"),
         pytest.param([(2, 2), (4, 4)], [100, 100], id="refill spent between two polls"),
+        pytest.param([(2, 2), (3.6, 4)], [100, 80], id="refill nearly spent between two polls"),
+        pytest.param(
+            [(1, 2), (1, 3), (2.1, 3), (2.6, 3)], [0, 0, 0, 80], id="refill before any event"
+        ),
         pytest.param([(2, 2), (2, 2.2), (2.2, 2.2)], [100, 0, 100], id="small increase"),
         pytest.param([(40, 50), (40, 2)], [80, 100], id="downgrade"),
-        pytest.param([(2, 2), (2, 10), (3, 2)], [100, 0, 0], id="increase ends"),
-        pytest.param([(2, 2), (9, None), (9, 0)], [100, 0, 0], id="no limit, or zero"),
+        pytest.param([(41, 50), (41, 48)], [80, 0], id="lower limit that stops nobody"),
+        pytest.param([(20, 50), (20, 25)], [0, 80], id="a lower limit is no raise"),
+        pytest.param([(50, 50), (50, 2)], [100, 0], id="downgrade after the stop"),
+        pytest.param([(40, 50), (40, 2), (40, 50), (48, 50)], [80, 100, 0, 80], id="and back"),
+        pytest.param([(2, 2), (2, 10), (3, 2)], [100, 0, 100], id="increase ends"),
+        pytest.param([(2, 2), (0, inf), (0, inf), (9, 2)], [100, 0, 0, 100], id="no limit ends"),
+        pytest.param([(2, 2), (9, None), (9, 0), (9, 2)], [100, 0, 0, 0], id="unknown, or zero"),
     ],
 )
 def test_each_threshold_of_a_limit_is_sent_once(figures, sent, reset):
     assert deliver(*figures, reset=reset) == sent
+
+
+def test_every_payment_has_a_warning_with_a_fifth_left():
+    steps = [(paid - left, paid) for paid in range(10, 200, 10) for left in (10, 4.4, 2, 0)]
+    assert deliver(*steps, reset=None) == [0, 0, 80, 100] * 19
+
+
+@pytest.mark.parametrize(
+    ("name", "reset", "count"), [(ACME, None, 0), (ACME, "monthly", 1), ("app", None, 1)]
+)
+def test_only_prepaid_credit_is_measured_from_the_first_balance(name, reset, count):
+    events, _ = plan_events(HOOK, {name: usage(45, 55, reset)}, AT, {})
+    assert len(events) == count
+
+
+@pytest.mark.parametrize("raised", [80, inf])
+def test_each_stop_at_the_end_of_an_increase_has_a_new_id(raised):
+    ids = list_ids((50, 50), (50, raised), (55, 50), (55, raised), (60, 50))
+    assert len(set(ids)) == len(ids) == 3
+
+
+def test_raises_and_a_downgrade_leave_ids_independent_of_the_record():
+    def without_record(spent, limit):
+        return plan(usage(spent, limit))[0][0].facts["id"]
+
+    assert list_ids((2, 2), (50, 50)) == [without_record(2, 2), without_record(50, 50)]
+    assert list_ids((40, 50), (40, 2)) == [without_record(40, 50), without_record(40, 2)]
+
+
+def test_a_record_changes_only_with_its_limit():
+    _, records = plan(usage(0, 2))
+    assert plan(usage(1, 2), records[ACME]) == ([], {})
+    _, records = plan(BudgetUsage(configured_limit=inf), records[ACME])
+    assert plan(BudgetUsage(configured_limit=inf), records[ACME]) == ([], {})
+    assert plan(BudgetUsage(configured_limit=inf)) == ([], {})
 
 
 def test_a_limit_with_an_unusable_rest_is_spent():
@@ -96,7 +149,7 @@ def test_a_lifetime_record_is_renewed_once_a_month():
     figures = usage(2, 2, None)
     (event,), _ = plan(figures)
     assert plan(figures, event.delivered, RESET - timedelta(hours=1)) == ([], {})
-    events, renewals = plan(usage(2, 50, None), event.delivered, RESET)
+    events, renewals = plan(figures, event.delivered, RESET)
     assert not events
     assert renewals[ACME].expires > event.delivered.expires
 
