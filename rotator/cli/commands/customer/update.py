@@ -17,7 +17,7 @@ from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.customers.scheduled_settings import format_upcoming_changes, is_schedule
 from rotator.core.customers.settings import DEFAULT, Customer
-from rotator.core.customers.sync import find_period_change
+from rotator.core.customers.sync import find_early_increase_end
 from rotator.core.formatting import (
     format_configured_limit,
     format_exact_money,
@@ -226,9 +226,8 @@ def _describe_increase(group: Group, change: CustomerChange) -> str:
         return f"the temporary increase has ended{cause}"
     if (increase := group.effective_increase(after)) is None:
         return ""
-    day = find_period_change(group, change.customer, after, change.at)
-    if day is not None and day <= increase.until:
-        return f"the increase to {limit} lasts until {format_utc_day(day)}, when a plan with another period ends it"
+    if day := find_early_increase_end(group, change.customer, after, change.at):
+        return f"the increase to {limit} lasts until {format_utc_day(day)}, when a scheduled change ends it"
     regular = format_configured_limit(
         group.resolve_key_settings(replace(after, limit_increase=None))
     )

@@ -77,11 +77,6 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
     assert "limit $50/month -> $100/month; the increase to $100/month lasts until Friday" in output
     assert "from then on $50/month, so requests will be rejected if more than that is" in output
     assert limits(stand) == {"acme": 100}
-    result = stand.call("customer", "set", "acme", "--plan", "free")
-    output = " ".join(result.stdout.split())
-    assert "plan pro -> free, limit still $100/month; the increase to $100/month lasts" in output
-    assert "from then on $5/month" in output
-    stand.call("customer", "set", "acme", "--plan", "pro")
     shown = " ".join(stand.call("status", "customers/acme").stdout.split())
     assert "plan pro increase $100 until Friday, 20" in shown
     (acme,) = stand.document("customer", "list")["members"]
@@ -92,6 +87,43 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
     }
     assert stand.call("customer", "set", "acme", "--limit", "default").exit_code == 0
     assert limits(stand) == {"acme": 50}
+
+
+@pytest.fixture
+def increased(stand: Stand) -> None:
+    """acme has no plan, and an increase from the group's $20 to $100."""
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    patch(stand, acme={})
+    run(stand, "customer", "set", "acme", "--limit", "100", "--until", "2099-06-01")
+
+
+@pytest.mark.usefixtures("increased")
+@pytest.mark.parametrize(
+    ("words", "expected", "limit"),
+    [
+        ("free", "limit $100/month -> $5/month; the temporary increase has ended;", 5),
+        ("pro", "limit still $100/month; the increase to $100/month lasts until", 100),
+        ("free --from 2099-02-01", "02-01, 00:00 UTC, when a scheduled change ends it", 100),
+    ],
+)
+def test_a_change_of_plan_says_what_becomes_of_an_increase(stand, words, expected, limit):
+    assert expected in run(stand, "customer", "set", "acme", "--plan", *words.split())
+    assert limits(stand) == {"acme": limit}
+
+
+@pytest.mark.usefixtures("increased")
+@pytest.mark.parametrize(
+    ("plan", "expected"),
+    [
+        ("free", "-> $5/month, plan default -> free, increase until 2099-06-01 -> nothing\n"),
+        ("default until 2099-02-01 then free", "increase until 2099-06-01 -> until 2099-02-01\n"),
+        ("pro", "acme: plan default -> pro\n"),
+    ],
+)
+def test_an_import_previews_the_end_of_an_increase(stand, plan, expected):
+    listed = stand.folder / "customers.csv"
+    listed.write_text(f"member,plan\nacme,{plan}\n")
+    assert expected in stand.call("customer", "import", str(listed), "--dry-run").stdout
 
 
 @pytest.mark.table
@@ -391,7 +423,7 @@ def test_set_says_when_another_period_ends_an_increase(stand):
         ("--limit 100 --until 2099-02-01", r"2099-02-01[^;]*; from then on \$50/month", 100),
         (
             "--plan day --from 2099-01-10",
-            r"\$100/month lasts until \w+, 2099-01-10.*another period",
+            r"\$100/month lasts until \w+, 2099-01-10.*a scheduled change",
             100,
         ),
         ("--plan day", r"-> \$1/day; .* ended because the period has changed", 1),

@@ -60,6 +60,15 @@ def test_a_refill_counts_all_keys_and_ends_at_the_reset(stand):
     assert limit(stand) == 5
 
 
+def test_a_downgrade_in_the_list_ends_a_refill(stand):
+    patch(stand, acme={"plan": "pro"})
+    spend(stand, "acme", 3)
+    assert "-> $53/month" in refill(stand)
+    patch(stand, acme={"plan": "free"})
+    run(stand, "run", "--once")
+    assert limit(stand) == 5
+
+
 def test_refills_do_not_add_up(stand):
     assert "limit still $5/month" in refill(stand)
     spend(stand, "acme", 4)

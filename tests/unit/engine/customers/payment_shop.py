@@ -52,6 +52,7 @@ class Customer:
     is_suspended: bool = False
     increase: LimitIncrease | None = None
     increase_period: str = ""
+    regular_limit: float = 0.0
 
     def plan_at(self, now: datetime) -> str:
         return self.plan if self.then is None or now < self.then[0] else self.then[1]
@@ -59,8 +60,10 @@ class Customer:
     def terms_at(self, now: datetime) -> tuple[float, str]:
         """Return the limit and its period. Forget an increase that has ended by then."""
         limit, period = PLANS.get(self.plan_at(now), (self.credit, "never"))
-        if self.increase and (self.increase.until <= now or period != self.increase_period):
+        is_ended = period != self.increase_period or limit < self.regular_limit
+        if self.increase and (self.increase.until <= now or is_ended):
             self.increase = None
+        self.regular_limit = limit
         limit = max(limit, self.increase.limit if self.increase else 0.0)
         return (min(limit, MOST) if self.plan_at(now) in PLANS else limit), period
 
@@ -176,7 +179,7 @@ class PaymentShop(Shop):
 
     def write(self, *customers: Customer) -> None:
         for customer in customers:
-            customer.terms_at(self.year.now)  # An ended increase does not return with its period.
+            customer.terms_at(self.year.now)  # An ended increase does not return with its plan.
         self.secret.update({customer.name: customer.settings() for customer in customers})
         self.year.harness.vault.put("secret/shop", self.secret)
         self.sync()

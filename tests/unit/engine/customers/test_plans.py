@@ -40,6 +40,20 @@ def test_every_process_sees_a_limit_increase_and_its_end() -> None:
     assert [limits(registry) for registry in processes] == [{50.0}, {50.0}]
 
 
+def test_a_stale_list_that_is_repaired_ends_no_increase() -> None:
+    shop = replace(SHOP, plans={**SHOP.plans, "free": CustomerPlan(2.0)})
+    (vault, context), registry = vault_and_context(), CustomerRegistry([shop], writable=True)
+    stale = {"acme": {"plan": "free"}, "beta": {"plan": "free"}}
+    vault.put("secret/shop", stale)
+    increase = LimitIncrease(100.0, context.clock.now() + DAY)
+    for name in stale:
+        registry.sync(context)
+        registry.write_settings(context, shop, {name: {"plan": "pro"}}, {name: increase})
+    vault.put("secret/shop", stale)
+    registry.sync(context)
+    assert limits(registry) == {100.0}
+
+
 def test_a_new_plan_limit_is_applied_unless_it_would_stop_customers_without_a_release() -> None:
     (vault, context), groups = vault_and_context(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)

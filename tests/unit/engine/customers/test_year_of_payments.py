@@ -56,7 +56,7 @@ def watch_spending(shop: PaymentShop) -> list[str]:
     return wrong
 
 
-def test_an_increase_survives_only_the_changes_of_plan_that_keep_its_period() -> None:
+def test_an_increase_survives_only_the_changes_of_plan_that_keep_its_period_and_limit() -> None:
     shop = PaymentShop(seed=1, customers=4)
     year = shop.year
     year.wants = dict.fromkeys(year.wants, FASTEST)
