@@ -85,6 +85,7 @@ NOTICES = {
     "stop_deferred": "Your cancellation, downgrade or new key is waiting for our confirmation.",
     "being_replaced": "Your new key is being prepared. Reload this page in a moment.",
     "replacement_deferred": "Your new key is delayed. Until it is ready, your old key still works.",
+    "advance_spent": "Your new key gets the rest of your balance in a few minutes.",
     "suspended": "Your account is suspended. Please contact us.",
     "ended": "Your account is closed. To return, sign up again.",
     "limit_spent": "Your plan is used up.",

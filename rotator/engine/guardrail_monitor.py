@@ -1,6 +1,7 @@
 """Reads the budgets of applications' guardrails, reports the spent ones, and tells the planner.
 
-Customers are left out, because each key needs a request, and their spent limits are routine.
+Each key needs a request, so a customer's budget is read only after a report of a leak, and less
+often. It is never reported, because a customer's spent limit is routine.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -34,17 +35,19 @@ _Check = Callable[[ApplicationSpending], AccountReport]
 def list_applications(
     snapshots: Iterable[Snapshot], listing: AccountListing
 ) -> Iterator[ApplicationSpending]:
-    """Yield the applications whose served key is listed."""
+    """Yield the targets whose budget is watched, if their served key is listed."""
     for snapshot in snapshots:
         ledger = snapshot.observed_ledger.ledger
-        if snapshot.target.is_customer or ledger is None or ledger.served is None:
+        target = snapshot.target
+        is_watched = not target.is_customer or (target.leaked_key and target.key.limit is None)
+        if not is_watched or ledger is None or ledger.served is None:
             continue
         served = listing.keys.get(ledger.served.hash)
         if snapshot.now > listing.started_at:  # A reconcile may have lowered the key since.
             served = snapshot.find_served_key() or served
         if served is not None:
             old_keys = tuple(filter(None, (listing.keys.get(key.hash) for key in ledger.retiring)))
-            yield ApplicationSpending(snapshot.target, ledger, served, old_keys, listing.started_at)
+            yield ApplicationSpending(target, ledger, served, old_keys, listing.started_at)
 
 
 def check_guardrails(
@@ -58,7 +61,8 @@ def check_guardrails(
     """
     cache = context.fleet.policies.spent_budgets
     applications = list(applications)
-    workspace_wide = _read_workspace_wide_policies(context, applications)
+    reported = [application for application in applications if not application.target.is_customer]
+    workspace_wide = _read_workspace_wide_policies(context, reported)
     may_fetch = True
     failed_workspaces: set[str | None] = set()
 
@@ -116,7 +120,8 @@ def _refresh_budget(context: Context, application: ApplicationSpending) -> None:
     if application.has_lowered_keys or application.has_spent(
         _read_policy(context, application, resync_seconds, may_reuse=True)
     ):
-        cache[name] = _read_policy(context, application, _CONFIRMED_FOR_SECONDS)
+        max_age = resync_seconds if application.target.is_customer else _CONFIRMED_FOR_SECONDS
+        cache[name] = _read_policy(context, application, max_age)
     else:
         cache.pop(name, None)
 
@@ -142,7 +147,9 @@ def _read_policy(
     name = application.target.name
     known = cache.budget_assignments.get(name)
     # This ignores the counts, which customers' rotations can change before each poll.
-    if known is not None and known.key_hash == key.hash and now - known.read_at <= max_age:
+    guardrail = application.ledger.served.guardrail if application.ledger.served else None
+    is_same = known is not None and (known.key_hash, known.guardrail) == (key.hash, guardrail)
+    if known is not None and is_same and now - known.read_at <= max_age:
         return select_budget_policy(listing.summaries, known.assignment)
     basis = digest_lookup_basis(key.hash, listing.summaries)
     if may_reuse and (policy_id := find_budget_lookup(context, name, basis)) is not None:
@@ -150,7 +157,7 @@ def _read_policy(
     assignment = context.issuer.policy_assignment(
         key.hash, AttachmentKind.BUDGET_POLICY, key.workspace_id, PROBE_TIMEOUT_SECONDS
     )
-    cache.budget_assignments[name] = BudgetAssignment(key.hash, now, assignment)
+    cache.budget_assignments[name] = BudgetAssignment(key.hash, now, assignment, guardrail)
     applied = select_budget_policy(listing.summaries, assignment)
     if may_reuse:  # Otherwise, each confirmation of a spent budget would cost a write.
         note_budget_lookup(context, name, basis, applied.policy.id if applied else "")

@@ -10,6 +10,7 @@ from rotator.structs import Frozen
 
 _LABELS = {
     Reason.LIMIT_SPENT: "limit reached",
+    Reason.ADVANCE_SPENT: "advance spent",
     Reason.BUDGET_SPENT: "budget spent",
     Reason.CREDITS_EXHAUSTED: "no credits",
     Reason.SUSPENDED: "suspended",

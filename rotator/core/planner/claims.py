@@ -22,7 +22,7 @@ def build_claim(
     """Return a new claim for this process, based on the observed version of the secret.
 
     The engine and recovery compare that version with the secret's current one to detect writes that
-    happened after the action was planned. For an emergency, the timeout is at most
+    happened after the action was planned. After a leak, the timeout is at most
     `EMERGENCY_CLAIM_TIMEOUT`, unless the ledger records a failure.
 
     Args:
@@ -31,7 +31,8 @@ def build_claim(
     timeout = snapshot.settings.claim_timeout
     ledger = snapshot.ledger
     # After a failure, an emergency gets the full timeout, because slow services may be the cause.
-    if reason in EMERGENCY_REASONS and ledger.failure is None:
+    is_leak = reason in EMERGENCY_REASONS or reason is Reason.PUT_BACK_COMPROMISED
+    if is_leak and ledger.failure is None:
         timeout = min(timeout, EMERGENCY_CLAIM_TIMEOUT)
     return Claim(
         kind=kind,

@@ -25,6 +25,10 @@ from rotator.structs import Frozen
 _AMOUNT_DECIMALS = 9
 """Decimals in OpenRouter's amounts. Any further digits are floating-point error."""
 
+_ADVANCE_SHARE = 0.1
+_MIN_ADVANCE_USD = 1.0
+"""OpenRouter rejects a request that could cost more than the key has left."""
+
 
 def floor_to_cents(amount: float) -> float:
     """Round an amount down to whole cents, but not below zero. 7.699999999999999 counts as 7.70.
@@ -70,6 +74,8 @@ class Budget(Frozen):
         served_is_exhausted: whether the served key was seen to have nothing left of its own limit.
         recorded_minimum: if `spent_by_deleted_keys` is None, the part of it that is on record.
         is_customer_limit: whether the limit is one that is configured for a customer.
+        is_settling: whether the figures may lack spending of a key that the customer has reported.
+        gives_advance: whether keys get only a part of the remainder until then (`advances`).
     """
 
     limit: KeyLimit
@@ -79,6 +85,8 @@ class Budget(Frozen):
     served_is_exhausted: bool = False
     recorded_minimum: float = 0.0
     is_customer_limit: bool = False
+    is_settling: bool = False
+    gives_advance: bool = False
 
     @property
     def limit_amount(self) -> float:
@@ -121,10 +129,11 @@ class Budget(Frozen):
         """Return whether a new key gets only what is left of the limit.
 
         A periodic limit then needs a write at the reset. That is worthwhile only for a customer who
-        is near the limit. For an application, a late write would be an outage.
+        is near the limit, or has reported a key. For an application, a late write would be an outage.
         """
         is_half_spent = 2 * self.total_spent >= self.limit_amount
-        return self.limit.reset is None or (self.is_customer_limit and is_half_spent)
+        is_near_limit = self.is_customer_limit and is_half_spent
+        return self.limit.reset is None or is_near_limit or self.is_settling
 
     def compute_new_key_limit(self) -> KeyLimit:
         """Return a new key's limit: the whole limit, or with `passes_on_remainder` what is left.
@@ -134,7 +143,7 @@ class Budget(Frozen):
         if self.is_exhausted():
             return self._build_limit(0.0)
         spent = self.total_spent if self.passes_on_remainder() else 0.0
-        return self._build_limit(compute_remaining_limit(self.limit_amount, spent))
+        return self._build_limit(self._compute_available(spent))
 
     def compute_key_limit(self, key: IssuedKey) -> KeyLimit:
         """Return the limit that a valid key should have.
@@ -143,9 +152,9 @@ class Budget(Frozen):
         is already within that range.
 
         That is normally the whole limit. If the budget is exhausted, it is at most what the key has
-        spent. If some spending is unknown, the key's limit is never raised. With
-        `passes_on_remainder`, anything from what the other keys have left up to the whole limit is
-        acceptable.
+        spent. If some spending is unknown, the key's limit is never raised. For a lifetime limit or a
+        customer, anything from what the other keys have left up to the whole limit is acceptable, so
+        that a higher limit adds exactly the difference.
         """
         current = inf if key.limit is None else key.limit
         spent_by_key = self.spent_by_key.get(key.hash) or 0.0
@@ -158,8 +167,8 @@ class Budget(Frozen):
                 highest = current  # the key already cannot spend any more
         elif not self.is_spending_known():
             lowest = 0.0  # the budget may be exhausted, so do not raise the key's limit
-        elif self.passes_on_remainder():
-            lowest = compute_remaining_limit(self.limit_amount, self.total_spent - spent_by_key)
+        elif self.limit.reset is None or self.is_customer_limit:
+            lowest = self._compute_available(self.total_spent - spent_by_key)
         limit = self._build_limit(min(max(current, lowest), highest))
         # A key may have a limit above OpenRouter's current maximum. Clamp only when changing it.
         return limit if limit.matches_key(key) else replace(limit, amount=clamp_limit(limit.amount))
@@ -168,6 +177,13 @@ class Budget(Frozen):
         """Return the limit minus the recorded spending of the other keys."""
         spent_by_others = self.total_spent - (self.spent_by_key.get(key_hash) or 0.0)
         return self._build_limit(compute_remaining_limit(self.limit_amount, spent_by_others))
+
+    def _compute_available(self, spent: float) -> float:
+        """Return the remainder, or an advance on it. With unknown spending, no run would raise that."""
+        left = compute_remaining_limit(self.limit_amount, spent)
+        if not (self.gives_advance and self.is_spending_known()):
+            return left
+        return min(left, max(_MIN_ADVANCE_USD, floor_to_cents(left * _ADVANCE_SHARE)))
 
     def _build_limit(self, amount: float) -> KeyLimit:
         """Return this budget's limit with another amount. Infinity means no limit."""

@@ -13,6 +13,7 @@ from rotator.core.spending.exemptions import (
     find_unenforced_keys,
     is_shared_without_limit,
 )
+from rotator.core.spending.remainders import find_pending_remainder
 from rotator.core.spending.target_budgets import (
     build_new_key_budget,
     build_reported_budget,
@@ -140,5 +141,7 @@ def check_nearly_spent(snapshot: Snapshot) -> Finding | None:
     usage = compute_limit_usage(snapshot)
     if not is_nearly_spent(usage.spent_against_limit, usage.remaining):
         return None
+    if find_pending_remainder(snapshot):
+        return None  # Only the advance is nearly spent.
     left = f"Only {format_money(usage.remaining)} of the limit is left"
     return Finding(Reason.LIMIT_NEAR, f"{left}: {NEARLY_SPENT_ADVICE}. {NEARLY_SPENT_EFFECT}.")

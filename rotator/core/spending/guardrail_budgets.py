@@ -126,6 +126,8 @@ def report_guardrail_budget(
 ) -> AccountReport:
     """Report one problem for a budget, whether OpenRouter or rotator has stopped the served key."""
     target = application.target
+    if target.is_customer:
+        return AccountReport()
     now = application.listed_at
     subject = f"*guardrail {target.name}"
     served = application.served

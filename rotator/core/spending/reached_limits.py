@@ -23,6 +23,7 @@ from rotator.core.spending.console_limits import runs_too_rarely
 from rotator.core.spending.exemptions import is_shared_without_limit
 from rotator.core.spending.limit_in_force import can_set_served_limit, check_lower_limit
 from rotator.core.spending.limit_warnings import get_current_warning, get_warned_limit
+from rotator.core.spending.remainders import find_pending_remainder
 from rotator.core.spending.target_budgets import (
     build_enforced_budget,
     build_new_key_budget,
@@ -168,12 +169,18 @@ def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:
     if snapshot.served is None or snapshot.ledger.deactivation or not snapshot.target.is_configured:
         return None
     key = snapshot.find_served_key()
+    if key and key.is_limit_exhausted and find_pending_remainder(snapshot):
+        return Finding(Reason.ADVANCE_SPENT)
     is_configured = has_configured_limit(snapshot)
     if is_configured and is_shared_without_limit(snapshot) and not (key and key.is_limit_exhausted):
         return None
     stop = find_guardrail_stop(snapshot.ledger, snapshot.served.hash, key, snapshot.earliest_now)
     if stop is not None and snapshot.target.key.limit is None:
-        return None  # `guardrail_budgets` reports this stop.
+        is_spent = snapshot.target.is_customer and key is not None and key.is_limit_exhausted
+        # `guardrail_budgets` reports an application's stop.
+        return (
+            _build_limit_reached_finding(snapshot, stop.whole, stop.reset, "") if is_spent else None
+        )
     if _outlasts_console_limit(snapshot):
         return None
     source = "" if is_configured else " The limit is set on the key at OpenRouter."

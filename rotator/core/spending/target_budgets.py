@@ -10,7 +10,8 @@
 
 The first row that applies decides. Only a periodic limit is shared (`_find_shared_limit`), and
 `guardrail_budgets` reports a guardrail's budget. The served key's own budget counts only that key.
-The others count all keys, except exempt ones (`exemptions`, `adopted_keys`).
+The others count all keys, except exempt ones (`exemptions`, `adopted_keys`). The successor of a
+key that a customer has reported does not inherit a whole limit (`remainders`).
 """
 
 from collections.abc import Collection
@@ -43,6 +44,7 @@ from rotator.core.model.actions import NeedKeyLookup
 from rotator.core.model.borrowing import may_change_limit
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.adopted_keys import find_counted_exempt_keys
+from rotator.core.spending.advances import gives_advance, is_settling
 from rotator.core.spending.budget import (
     Budget,
     count_against_limit,
@@ -64,7 +66,7 @@ def build_reported_budget(snapshot: Snapshot) -> Budget | None:
     if own is None or key is None:
         return None
     if shared := find_shared_console_limit(snapshot):
-        return _build_budget(snapshot, shared, ())
+        return build_budget(snapshot, shared, ())
     return own.with_amount(get_whole_amount(snapshot.ledger, key.hash, key))
 
 
@@ -78,7 +80,7 @@ def build_enforced_budget(snapshot: Snapshot) -> Budget | None:
         return None
     configured = find_configured_limit(snapshot, snapshot.find_served_key())
     limit = configured or _find_shared_limit(snapshot)
-    return _build_budget(snapshot, limit, ()) if limit else None
+    return build_budget(snapshot, limit, ()) if limit else None
 
 
 def build_new_key_budget(
@@ -93,7 +95,7 @@ def build_new_key_budget(
         counted: the hashes of the exempt keys to include, by default a customer's own.
     """
     limit = find_configured_limit(snapshot, inherit_from)
-    return _build_budget(snapshot, limit, counted) if limit else None
+    return build_budget(snapshot, limit, counted) if limit else None
 
 
 def find_configured_limit(
@@ -128,14 +130,14 @@ def compute_lifetime_spending(snapshot: Snapshot) -> float | None:
     ledger = snapshot.ledger
     hashes = {key.hash for key in ledger.list_tracked_keys()}
     limit = resolve_limit(snapshot.target.key, snapshot.find_served_key())
-    budget = _build_budget(snapshot, replace(limit, reset=None), None)
+    budget = build_budget(snapshot, replace(limit, reset=None), None)
     omitted = hashes - budget.spent_by_key.keys()
     if not budget.is_spending_known() or any(may_have_been_served(ledger, key) for key in omitted):
         return None
     return round(budget.total_spent, REPORT_DECIMALS)
 
 
-def _build_budget(snapshot: Snapshot, limit: KeyLimit, counted: Collection[str] | None) -> Budget:
+def build_budget(snapshot: Snapshot, limit: KeyLimit, counted: Collection[str] | None) -> Budget:
     """Count the keys' spending against a limit. Keys without a reading are left out."""
     ledger = snapshot.ledger
     now = snapshot.earliest_now
@@ -167,7 +169,10 @@ def _build_budget(snapshot: Snapshot, limit: KeyLimit, counted: Collection[str] 
     if limit.reset is None and not ledger.has_complete_spending:
         return Budget(limit, spent, None, byok, is_served_exhausted, recorded or 0.0)
     is_customer_limit = snapshot.target.is_customer and snapshot.target.key.limit is not None
-    return Budget(limit, spent, recorded, byok, is_served_exhausted, 0.0, is_customer_limit)
+    budget = Budget(limit, spent, recorded, byok, is_served_exhausted, 0.0, is_customer_limit)
+    if is_settling(snapshot):
+        return replace(budget, is_settling=True, gives_advance=gives_advance(snapshot))
+    return budget
 
 
 def request_budget_lookups(snapshot: Snapshot, old: IssuedKey | None) -> tuple[NeedKeyLookup, ...]:
@@ -196,10 +201,7 @@ def get_key_spending(snapshot: Snapshot, key: ServedKey | RetiringKey) -> Spendi
     observed = snapshot.find_key(key.hash)
     if observed is None:
         return snapshot.last_spending.get(key.hash)
-    listed_at = snapshot.listing.started_at if snapshot.listing is not None else snapshot.now
-    # Express the listing's time in `earliest_now`, the clock that decides when a limit resets.
-    seen_at = snapshot.earliest_now - (snapshot.now - listed_at)
-    return SpendingReading(seen_at, observed.credits, observed.byok)
+    return SpendingReading(snapshot.keys_seen_at, observed.credits, observed.byok)
 
 
 def record_handover_spending(snapshot: Snapshot, before: Ledger, after: Ledger) -> Ledger:
@@ -242,7 +244,7 @@ def has_spent_own_limit(snapshot: Snapshot) -> bool:
 
 def find_shared_console_limit(snapshot: Snapshot) -> KeyLimit | None:
     """Return the limit that all keys share, unless it is a guardrail's budget."""
-    return _find_shared_limit(snapshot) and _find_console_limit(snapshot)
+    return _find_shared_limit(snapshot) and find_console_limit(snapshot)
 
 
 def _find_shared_limit(snapshot: Snapshot) -> KeyLimit | None:
@@ -258,14 +260,14 @@ def _find_shared_limit(snapshot: Snapshot) -> KeyLimit | None:
         return None
     if not served.created_by_rotator and served.created_at > ledger.first_seen:
         return None  # An operator who creates and pastes a key has chosen what it may spend.
-    limit = _find_console_limit(snapshot) or snapshot.guardrail_budget
+    limit = find_console_limit(snapshot) or snapshot.guardrail_budget
     if limit is None or not limit.amount or limit.reset is None:
         return None
     suspended_until = find_sharing_suspension(snapshot) or record.suspended_until
     return None if suspended_until and snapshot.earliest_now < suspended_until else limit
 
 
-def _find_console_limit(snapshot: Snapshot) -> KeyLimit | None:
+def find_console_limit(snapshot: Snapshot) -> KeyLimit | None:
     """Return the served key's whole limit, as observed or else as recorded, if it has one."""
     served = snapshot.ledger.served
     if served is None or (key := snapshot.find_served_key() or served.terms) is None:
@@ -286,7 +288,7 @@ def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
     observed = snapshot.find_served_key()
     if served is None:
         return None
-    limit = _find_console_limit(snapshot) or snapshot.guardrail_budget
+    limit = find_console_limit(snapshot) or snapshot.guardrail_budget
     reset = limit.reset if limit is not None else None
     leaked_until = (
         *(entry.disabled_at or now for entry in ledger.retiring if entry.compromised),
@@ -296,7 +298,7 @@ def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
     has_leaked = served.compromised or any(time >= period_start for time in leaked_until)
     lowered = find_lowered_limit(ledger, served.hash)
     is_edited = lowered and observed and now < lowered.until and lowered.is_superseded(observed)
-    if lowered and is_edited and not has_budget_changed(snapshot, lowered):
+    if lowered and lowered.reset and is_edited and not has_budget_changed(snapshot, lowered):
         return lowered.until
     is_refilled = has_leaked and snapshot.target.leaked_key is None
     return get_limit_period_end(reset, now) if is_refilled else None

@@ -12,6 +12,7 @@ from rotator.core.planner.lost_limit import describe_lost_limit
 from rotator.core.reasons import Reason
 from rotator.core.spending.limit_warnings import get_warned_limit
 from rotator.core.spending.reached_limits import describe_warning
+from rotator.core.spending.remainders import build_configured_entries
 from rotator.core.spending.restored_limit import find_unrecorded_limits
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt
@@ -113,8 +114,9 @@ def _write_expected_limits(
     ledger = observation.snapshot.observed_ledger.ledger
     if ledger is not None and ledger.claim is None:
         attempt = ActionAttempt.start(context, observation, Reason.LIMIT_DIFFERS)
+        lowered = build_configured_entries(observation.snapshot, limits)
         with context.fleet.shutdown.track_change():
-            attempt.edit_ledger(RecordExpectedLimits(limits))
+            attempt.edit_ledger(RecordExpectedLimits(limits, lowered))
 
 
 def _is_limit_contested(attempt: ActionAttempt, action: SetKeyLimit) -> bool:

@@ -34,7 +34,7 @@ def test_the_remainder_counts_all_keys_and_lasts_until_the_reset(stand, advance_
     assert key_of(stand, "acme")["limit"] == 20
 
 
-@pytest.mark.parametrize(("new_limit", "key_limit"), [(30, 11), (50, 50), ("unlimited", None)])
+@pytest.mark.parametrize(("new_limit", "key_limit"), [(30, 11), (50, 31), ("unlimited", None)])
 def test_an_upgrade_raises_the_remainder(stand, new_limit, key_limit):
     spend(stand, "acme", 19)
     run(stand, "rotate", "acme")

@@ -1,10 +1,13 @@
 """A sign-up service replaces a customer's key by writing its hash into `leaked`."""
 
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.daemon.timed_daemon import TimedDaemon
+from tests.support.network.loopback import Receiver
 from tests.support.scenarios.customers import GROUP, key_of, patch, spend
 from tests.support.scenarios.existing_keys import make_key, run
 from tests.support.stand import FIELD
@@ -73,7 +76,7 @@ def test_a_fourth_report_waits_for_a_day(stand, advance_clock, quarantine):
 
 
 @pytest.mark.parametrize(
-    ("period", "spent", "left"), [("monthly", 20, 0), ("monthly", 19, 1), ("never", 5, 15)]
+    ("period", "spent", "left"), [("monthly", 20, 0), ("monthly", 19, 1), ("never", 5, 1.5)]
 )
 def test_a_report_gives_no_fresh_money(stand, period, spent, left):
     start(stand, "acme", group=GROUP.replace("monthly", period))
@@ -207,3 +210,69 @@ def test_too_many_reports_wait_for_an_operator(stand):
     assert "4 customers released" in run(stand, "release", "customers")
     run(stand, "run", "--once")
     assert not before & working(stand)
+
+
+def count_posts(receiver):
+    return sum(message.method == "POST" for message in receiver.messages)
+
+
+@pytest.mark.parametrize("max_lookups", [1, 200])
+def test_a_spent_advance_says_to_wait_and_causes_no_event_or_notification(
+    stand, advance_clock, monkeypatch, max_lookups
+):
+    monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", max_lookups)
+    start(stand, "acme", "beta")
+    with Receiver() as backend:
+        hook = f'[[hook]]\non = "threshold"\nat = [80]\ncall = "{backend.url()}"\n'
+        stand.environment["CHAT"] = backend.url().replace("http", "json")
+        stand.path.write_text(
+            f'{stand.path.read_text()}{hook}[notify]\nto = [{{ env = "CHAT" }}]\n'
+        )
+        report(stand)
+        spend(stand, "acme", 2)
+        run(stand, "run", "--once")
+        for command in (["status"], ["status", "acme"], ["check", "acme"]):
+            output = " ".join(stand.call(*command).output.split())
+            assert "spent its advance: wait" in output
+            assert "reached its spending limit" not in output
+        advance_clock(timedelta(minutes=15))
+        run(stand, "run", "--once")
+        assert (count_posts(backend), key_of(stand, "acme")["limit"]) == (0, 20)
+        spend(stand, "acme", 18)
+        run(stand, "run", "--once")
+        assert count_posts(backend) == 2, "the spent limit has an event and a notification"
+
+
+@pytest.mark.organization
+def test_an_upgrade_to_a_larger_guardrail_removes_the_remainder_of_a_budget(stand, monkeypatch):
+    account = stand.sandbox.account
+    plans = ""
+    for name, amount in (("small", 10.0), ("large", 90.0)):
+        guardrail = account.add_guardrail()
+        account.add_policy("budget", synced_from=guardrail, limit_usd=amount)
+        plans += f'[group.plan.{name}]\nguardrail = "{guardrail}"\n'
+    stand.write([], more=GROUP.partition("key =")[0] + plans)
+    run(stand, "customer", "add", "acme", "--plan", "small")
+    spend(stand, "acme", 4)
+    stand.call("run", "--once")
+    with closing(TimedDaemon(stand, monkeypatch)) as daemon:
+        daemon.restart()
+        patch(stand, acme={"leaked": served(stand)})
+        daemon.wait(20)
+        assert key_of(stand, "acme")["limit"] == 1
+        daemon.wait(360)
+        assert key_of(stand, "acme")["limit"] == 6
+        stand.sandbox.calls.reset()
+        daemon.wait(180)
+        assert not stand.sandbox.calls.count("openrouter", "GET", "*polic*")
+        patch(stand, acme={"plan": "large"})
+        daemon.wait(140)
+        assert key_of(stand, "acme")["limit"] is None
+
+
+def test_a_refill_after_a_rotation_gives_exactly_the_plan(stand):
+    start(stand, "acme")
+    spend(stand, "acme", 15)
+    run(stand, "rotate", "acme")
+    run(stand, "customer", "refill", "acme")
+    assert key_of(stand, "acme")["limit_remaining"] == 20

@@ -1,0 +1,242 @@
+"""The successor of a key that a customer reports has an advance, and then the remainder."""
+
+from copy import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from rotator.core.ledger.console_limits import read_shared_limit
+from rotator.core.reasons import Reason
+from rotator.core.spending.advances import MAX_RUN_GAP, is_settling
+from rotator.core.spending.budget_usage import compute_budget_usage
+from rotator.core.target import KeySettings
+from tests.support.fakes.faults import Kind, nth
+from tests.support.samples.builders import DAY, HOUR, MINUTE
+from tests.unit.engine.customers.button import KINDS, Customer
+
+WRITES = {"openrouter.create", "openrouter.disable", "openrouter.limit", "vault.write"}
+APRIL = datetime(2026, 4, 1, tzinfo=UTC)
+
+
+def having_spent(amount, kind="monthly"):
+    customer = Customer(kind)
+    customer.spend(amount)
+    customer.wait(5)
+    return customer
+
+
+def list_reasons(report):
+    return [finding.reason for finding in report.status.findings]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_new_key_has_a_tenth_and_after_five_minutes_what_is_really_left(kind):
+    customer = having_spent(10, kind)
+    customer.spend(7.5)  # OpenRouter does not show this yet.
+    customer.press()
+    assert (customer.list_working_keys(), customer.limit) == ([customer.served], 4)
+    customer.wait(4)
+    assert customer.limit == 4
+    customer.wait(2)
+    assert customer.limit == 32.5
+    customer.spend(20)
+    customer.wait(6)
+    assert not customer.run().executed_actions
+    assert customer.limits_set() == 1
+    customer.run(after=APRIL + HOUR - customer.now)
+    whole = {"prepaid": 32.5, "lifetime guardrail": 32.5, "monthly": 50, "console": 50}
+    assert customer.limit == whole.get(kind)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_three_quick_presses_add_three_tenths(kind):
+    customer = Customer(kind)
+    spent = 50
+    customer.spend(50)
+    for _ in range(3):
+        customer.press()
+        spent += customer.limit
+        customer.spend(customer.limit)
+    customer.wait(10)
+    assert (spent, customer.limit) == (65, 5)
+
+
+@pytest.mark.parametrize("kind", ["monthly", "console", "guardrail"])
+@pytest.mark.parametrize(("spent", "advance"), [(45, 1), (49.4, 0.6), (50, 0)])
+def test_an_advance_is_at_least_a_dollar_or_all_that_is_left(kind, spent, advance):
+    customer = having_spent(spent, kind)
+    customer.press()
+    assert customer.limit == advance
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_customer_who_has_spent_nothing_loses_no_cent_and_can_press_again(kind):
+    customer = Customer(kind)
+    for _ in range(2):
+        customer.press()
+        assert customer.limit == 5
+        customer.wait(7)
+        assert customer.limit == (None if "guardrail" in kind else 50)
+    record = read_shared_limit(customer.ledger)
+    assert record is None or (record.lowered, record.suspended_until) == ({}, None)
+
+
+@pytest.mark.parametrize("kind", ["monthly", "console", "guardrail"])
+@pytest.mark.parametrize(("gap", "limit"), [(HOUR + 5 * MINUTE, 4), (2 * HOUR, 40)])
+def test_with_rare_runs_the_key_gets_the_remainder_immediately(kind, gap, limit):
+    customer = having_spent(10, kind)
+    customer.report()
+    customer.run(gap)
+    assert customer.limit == limit
+    customer.run(gap)
+    assert customer.limit == 40
+
+
+def test_with_rare_runs_an_unspent_budget_does_not_become_the_keys_own_limit():
+    customer = Customer("guardrail")
+    customer.report()
+    customer.run(MAX_RUN_GAP + MINUTE)
+    assert (len(customer.ledger.retiring), customer.limit) == (1, None)
+
+
+def test_a_payment_during_the_advance_arrives_with_the_remainder():
+    customer = having_spent(10, "prepaid")
+    customer.press()
+    customer.change(key=KeySettings(limit=110.0, limit_reset="never"))
+    customer.wait(1)
+    assert customer.limit == 10
+    customer.wait(5)
+    assert customer.limit == 100
+
+
+@pytest.mark.parametrize("kind", ["monthly", "prepaid", "console", "guardrail"])
+def test_a_spent_advance_is_a_wait_and_no_spent_limit(kind):
+    customer = having_spent(10, kind)
+    customer.press()
+    customer.account.deviations.spending_lag_seconds = 0
+    customer.spend(3.5)
+    assert list_reasons(customer.run(MINUTE)) == []
+    customer.spend(0.5)
+    report = customer.run(MINUTE)
+    assert list_reasons(report) == [Reason.ADVANCE_SPENT]
+    usage = compute_budget_usage(report.snapshot)
+    assert (usage.is_exhausted, customer.ledger.limit_warning) == (False, None)
+    assert usage.limit == (None if kind == "guardrail" else 50)
+    customer.run()
+    assert list_reasons(customer.run()) == []
+    customer.spend(36)
+    customer.run()
+    assert list_reasons(customer.run()) == [Reason.LIMIT_SPENT]
+
+
+@pytest.mark.parametrize("kind", ["guardrail", "default guardrail", "lifetime guardrail"])
+def test_another_budget_removes_the_remainder(kind):
+    customer = having_spent(10, kind)
+    customer.press()
+    customer.run()
+    assert customer.limit == 40
+    customer.budget = replace(customer.budget, amount=500.0)
+    customer.run()
+    assert customer.limit is None
+
+
+@pytest.mark.parametrize("kind", ["console", "lifetime guardrail"])
+@pytest.mark.parametrize("edit", [0, 20, 80])
+def test_an_edit_of_the_advance_in_the_console_stays(kind, edit):
+    customer = having_spent(10, kind)
+    customer.press()
+    customer.edit(edit)
+    customer.wait(7)
+    assert customer.limit == edit
+    customer.run(31 * DAY)
+    leaked = customer.served
+    customer.press()
+    assert customer.served != leaked
+
+
+@pytest.mark.parametrize("kind", ["monthly", "console", "guardrail"])
+def test_other_rotations_give_the_whole_limit(kind):
+    customer = having_spent(10, kind)
+    customer.rotate(compromised=True)
+    customer.wait(2)
+    assert customer.limit == (None if kind == "guardrail" else 50)
+    customer = having_spent(10, kind)
+    customer.press()
+    customer.wait(7)
+    customer.rotate()
+    assert customer.limit == (None if kind == "guardrail" else 50)
+
+
+def test_a_lifetime_limit_from_the_console_passes_on_its_remainder():
+    customer = Customer("console")
+    customer.edit(50, limit_reset=None)
+    customer.spend(10)
+    customer.wait(5)
+    customer.press()
+    customer.wait(7)
+    assert (customer.limit, customer.limits_set()) == (40, 0)
+
+
+def test_a_key_is_not_left_with_its_advance_if_a_recovery_cannot_read_the_budget():
+    customer = having_spent(10, "guardrail")
+    customer.daemon.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
+    customer.press()
+    assert customer.limit == 4
+    customer.harness.clock.advance(2 * MINUTE)
+    budget, customer.budget = customer.budget, None
+    customer.wait(1)
+    customer.budget = budget
+    customer.run()
+    assert customer.limit is None
+
+
+def test_a_leak_that_a_wrong_clock_has_dated_in_the_future_withholds_no_remainder():
+    customer = having_spent(10)
+    customer.press()
+    snapshot = customer.run(MINUTE).snapshot
+    earlier = replace(snapshot, now=snapshot.now - DAY, store_now=snapshot.store_now - DAY)
+    assert (is_settling(snapshot), is_settling(replace(earlier, listing=None))) == (True, False)
+
+
+def test_keys_share_a_budget_that_could_not_be_read_for_the_report():
+    customer = having_spent(45, "guardrail")
+    customer.daemon.faults.choose = nth("openrouter.policy_assignment", 1, Kind.ERROR)
+    customer.press()
+    assert (customer.list_working_keys(), customer.limit) == ([customer.served], None)
+    customer.spend(5)
+    customer.run()
+    assert customer.limit == 5
+
+
+def list_calls_of_a_press(kind):
+    """Return the numbers and names of the calls, up to the one that sets the remainder."""
+    customer = having_spent(10, kind)
+    calls = customer.daemon.faults.calls
+    calls.clear()
+    customer.press()
+    customer.wait(6)
+    assert "openrouter.limit" in calls
+    return list(enumerate(calls, 1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["monthly", "prepaid", "console", "guardrail"])
+@pytest.mark.parametrize("fault", [Kind.DIE_BEFORE, Kind.DIE_AFTER, Kind.ERROR, Kind.UNSETTLED])
+def test_after_a_fault_at_any_call_one_key_works_and_has_the_remainder_in_ten_minutes(
+    kind, fault, sample
+):
+    calls = list_calls_of_a_press(kind)
+    budget_read = next((case for case in calls if case[1] == "openrouter.policy_assignment"), None)
+    for number, call in sample(calls, one_in=4, always=lambda case: case[1] in WRITES):
+        customer = having_spent(10, kind)
+        customer.spend(2.5)
+        leaked = customer.served
+        faults = customer.daemon.faults
+        faults.plan = {len(faults.calls) + number: fault}
+        customer.press()
+        customer.wait(9)
+        assert faults.hit == [(call, fault)]
+        assert customer.list_working_keys() == [customer.served] != [leaked], (number, call)
+        # The previous test shows that the keys then share the budget.
+        is_unread = (number, call) == budget_read and fault in (Kind.ERROR, Kind.UNSETTLED)
+        assert customer.limit == (None if is_unread else 37.5), (number, call)
