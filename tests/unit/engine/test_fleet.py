@@ -5,6 +5,7 @@ from rotator.engine.fleet.caches import SingleFlight
 from rotator.engine.fleet.key_index import KeyIndex
 from rotator.engine.fleet.trackers import DeadKeyTracker, FindingDeduplicator, LimitHistory
 from tests.support.engine.harness import target
+from tests.support.samples.builders import ledger, retiring
 
 ONE, TWO = "1" * 64, "2" * 64
 A, B = target("a", path="secret/a"), target("b", path="secret/b")
@@ -33,6 +34,22 @@ def test_a_target_counts_as_observed_only_if_its_secret_was() -> None:
     index.record_served_key("b", ONE, observed_at=10.0)
     assert index.targets_not_observed_since(10.0, excluding="a") == ()
     assert index.targets_not_observed_since(10.1, excluding="a") == (B,)
+
+
+def test_former_keys_are_those_of_unconfigured_names_that_have_the_same_field() -> None:
+    key = retiring(ONE)
+    renamed, own = target("c", path="secret/a"), ledger(secret=A.secret)
+    index = KeyIndex((A,))
+    index.update_from_ledger("a", ledger(secret=A.secret, retiring=(key,)))
+    index.configure((renamed,))
+    assert index.list_former_keys(renamed, own) == (key,)
+    assert index.list_former_keys(B, own) == ()
+    index.configure((A,))
+    assert index.list_former_keys(renamed, own) == ()
+    index.configure((renamed,))
+    index.update_from_ledger("a", ledger(secret=B.secret, retiring=(key,)))
+    assert index.list_former_keys(renamed, own) == ()
+    assert index.list_former_keys(B, own) == (key,)
 
 
 def test_removed_and_moved_targets_no_longer_count_as_serving() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from rotator.core.formatting import format_utc_day
 from tests.support.notifications import configure_lists
-from tests.support.scenarios.customers import GROUP, key_of, spend
+from tests.support.scenarios.customers import GROUP, key_of, patch, spend
 from tests.support.scenarios.existing_keys import run
 
 pytestmark = pytest.mark.usefixtures("fixed_date", "instant_sleep")
@@ -76,8 +76,10 @@ def test_a_stop_does_not_wait(stand, old, command):
     assert not stand.sandbox.account.works(old)
 
 
-def test_the_key_does_not_wait_in_a_former_group_where_no_stop_would_reach_it(stand, old):
-    run_after(stand, 5)
+def test_after_a_rename_of_the_group_the_key_waits_and_a_stop_reaches_it(stand, old):
     stand.path.write_text(stand.path.read_text().replace('name = "customers"', 'name = "clients"'))
-    run_after(stand, 1, 1)
+    run_after(stand, 5, 1)
+    assert stand.sandbox.account.works(old)
+    patch(stand, acme={"state": "suspended"})
+    run_after(stand, 0)
     assert not stand.sandbox.account.works(old)
