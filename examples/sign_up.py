@@ -1,6 +1,7 @@
 """A small web application that gives each customer an OpenRouter key, without an operator.
 
-Customers sign up, see their spending, get a warning near their limit, replace their key and upgrade.
+Customers sign up, see their spending, get a warning near their limit, replace their key, and
+upgrade or buy credit.
 
 Requires Vault, fastapi, httpx, jinja2 and uvicorn. Run it with:
 
@@ -75,8 +76,10 @@ PAGE = Environment(autoescape=True).from_string("""<!doctype html>
       {%- if left.until %} until {{ left.until[:10] }}{% endif %}.{% endif %}</p>
   {% if customer.plan == "pro" %}
     <form method="post" action="/cancel"><button>Cancel at the end of the month</button></form>
-  {% else %}<form method="post" action="/upgrade">
+  {% elif customer.plan != "credit" %}<form method="post" action="/upgrade">
     <button>{{ "Upgrade to" if customer.plan == "free" else "Keep" }} pro</button></form>{% endif %}
+  {% if customer.plan in ("free", "credit") %}
+    <form method="post" action="/buy"><button>Buy $10 of credit</button></form>{% endif %}
 {% endif %}""")
 
 # What a customer reads for each of rotator's reason codes. rotator's own message is for your log.
@@ -103,6 +106,7 @@ class Customer:
     # In production, take this from your identity provider. Never take it from a form, because a
     # visitor could enter another customer's login.
     login: str = field(default_factory=lambda: f"auth0|{secrets.token_hex(8)}")
+    limit: float = 0.0  # on the prepaid plan: the earlier spending, plus all payments
     list_version: int = 0  # the version of the customer list that our last write created
     inbox: list[str] = field(default_factory=list)  # in production, send emails
 
@@ -118,6 +122,7 @@ class Customer:
 
 customers: dict[str, Customer] = {}  # by session id; use your database in production
 handled_events: set[str] = set()  # in production, a unique column in your database
+payments = asyncio.Lock()
 log = logging.getLogger("uvicorn.error")
 app = FastAPI()
 Session = Annotated[str, Cookie()]
@@ -148,7 +153,7 @@ async def away(request: Request, error: httpx.HTTPError) -> Response:
     return page(503, problem="Please try again in a minute.")
 
 
-async def save(customer: Customer, **settings: str) -> None:
+async def save(customer: Customer, **settings: str | float) -> None:
     """Write a customer's settings to the customer list in Vault. The write is safe to repeat.
 
     Vault accepts any entry. Only `read_status` shows whether rotator has accepted it too.
@@ -161,7 +166,7 @@ async def save(customer: Customer, **settings: str) -> None:
         # Vault requires check-and-set, or another write came first. Retry with the current version.
         current = (await vault.get("/metadata/customers")).raise_for_status().json()["data"]
         change["options"] = {"cas": current["current_version"]}
-    customer.plan = settings.get("plan", customer.plan)
+    customer.plan = str(settings.get("plan", customer.plan))
     customer.list_version = answer.json()["data"]["version"]
     # Make rotator apply the write now. If this request fails, rotator's next poll applies it.
     try:
@@ -208,7 +213,9 @@ async def read_status(customer: Customer) -> dict[str, Any]:
 async def let_return(customer: Customer) -> None:
     """Reactivate a customer who has ended, unless the list has a more recent suspension."""
     customer.key = ""
-    await save(customer, plan="free")  # The status that reflects this write is up to date.
+    await save(
+        customer, plan="free", limit="default"
+    )  # The status that reflects this write is up to date.
     for _ in range(60):
         if "pending" not in (status := await read_status(customer)):
             break
@@ -296,7 +303,22 @@ async def receive_threshold(request: Request) -> Response:
 @app.post("/upgrade")
 async def upgrade(customer: SignedIn) -> Response:
     # In production, collect the payment first. Take the plan from the payment, not the request.
-    await save(customer, plan="pro")
+    if customer.plan != "credit":  # Another plan would drop the credit.
+        await save(customer, plan="pro")
+    return RedirectResponse("/", 303)
+
+
+@app.post("/buy")
+async def buy_credit(customer: SignedIn) -> Response:
+    # In production, collect the payment first, and lock the customer's row until it is applied.
+    async with payments:
+        limit: float | None = customer.limit
+        if customer.plan != "credit":  # The limit also counts the spending on other plans.
+            limit = (await read_status(customer)).get("lifetime_spent")
+        if limit is None:
+            return page(503, problem="Please try again in a minute.")
+        await save(customer, plan="credit", limit=round(limit + 10, 6))
+        customer.limit = limit + 10
     return RedirectResponse("/", 303)
 
 

@@ -87,17 +87,18 @@ def _find_recorded_limit(snapshot: Snapshot) -> KeyLimit | None:
     return KeyLimit(entry.whole, entry.reset, key.include_byok_in_limit)
 
 
-def request_carried_limit(snapshot: Snapshot) -> tuple[NeedKeyLookup | NeedGuardrailBudget, ...]:
-    """Return the reads on which the carried limit and its remainder depend."""
-    if not _carries_remainder(snapshot) or not snapshot.may_read_values:
+def request_remainder_reads(snapshot: Snapshot) -> tuple[NeedKeyLookup | NeedGuardrailBudget, ...]:
+    """Return the reads behind the limit of a reported key's successor. None of them has to succeed."""
+    if not (is_settling(snapshot) and snapshot.may_read_values):
         return ()
     hashes = (key.hash for key in snapshot.ledger.list_tracked_keys())
-    if lookups := tuple(NeedKeyLookup(key) for key in hashes if not snapshot.find_lookup(key)):
-        return lookups
+    unread = [key_hash for key_hash in hashes if snapshot.find_lookup(key_hash) is None]
+    if unread and not snapshot.has_failed_optional_lookup:
+        return tuple(NeedKeyLookup(key_hash, is_optional=True) for key_hash in unread)
     is_known = (
         find_console_limit(snapshot) or snapshot.guardrail_budget or _find_recorded_limit(snapshot)
     )
-    return () if is_known else (NeedGuardrailBudget(),)
+    return (NeedGuardrailBudget(),) if _carries_remainder(snapshot) and not is_known else ()
 
 
 def compute_carried_limit(snapshot: Snapshot) -> KeyLimit | None:

@@ -25,9 +25,9 @@ def http_get(port: int, path: str) -> tuple[int, str]:
         return 0, ""
 
 
-def running(stand: Stand) -> tuple[Process, int]:
+def running(stand: Stand, prelude: str = "") -> tuple[Process, int]:
     """Start a daemon with an HTTP server, and return the process and its port."""
-    process = stand.start("run")
+    process = stand.start("run", prelude=prelude)
     assert process.stderr is not None
     for line in iter(process.stderr.readline, ""):
         if '"serving HTTP"' in line:

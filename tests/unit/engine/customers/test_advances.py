@@ -10,6 +10,7 @@ from rotator.core.reasons import Reason
 from rotator.core.spending.advances import MAX_RUN_GAP, is_settling
 from rotator.core.spending.budget_usage import compute_budget_usage
 from rotator.core.target import KeySettings
+from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.support.samples.builders import DAY, HOUR, MINUTE
 from tests.unit.engine.customers.button import KINDS, Customer
@@ -97,6 +98,30 @@ def test_with_rare_runs_an_unspent_budget_does_not_become_the_keys_own_limit():
     customer.report()
     customer.run(MAX_RUN_GAP + MINUTE)
     assert (len(customer.ledger.retiring), customer.limit) == (1, None)
+
+
+@pytest.mark.parametrize("kind", ["monthly", "prepaid", "console", "guardrail"])
+def test_a_second_advance_needs_no_listing_and_does_not_depend_on_the_first(kind):
+    customer = having_spent(10, kind)
+    customer.press()
+    customer.account.deviations.spending_lag_seconds = 0
+    customer.spend(4)
+    customer.report()
+    reconcile(customer.daemon.context, customer.target)
+    assert customer.limit == 3.6
+
+
+@pytest.mark.parametrize("kind", ["prepaid", "console", "guardrail"])
+def test_an_old_key_that_cannot_be_looked_up_delays_no_replacement(kind):
+    customer = having_spent(10, kind)
+    customer.press()
+    customer.report()
+    leaked = customer.served
+    customer.daemon.faults.choose = nth("openrouter.get", 3, Kind.ERROR)
+    reconcile(customer.daemon.context, customer.target)
+    assert customer.daemon.faults.hit
+    assert (customer.list_working_keys(), customer.limit) == ([customer.served], 4)
+    assert customer.served != leaked
 
 
 def test_a_payment_during_the_advance_arrives_with_the_remainder():
