@@ -143,7 +143,7 @@ def _is_outdated(
 
     A payment would otherwise seem to be taken back, and the customer would get 100 again.
     """
-    if record is None or not record.base or record.limit == usage.limit:
+    if record is None or record.limit == usage.limit:
         return False
     return context.refresh_target(target).key.limit != usage.configured_limit
 

@@ -80,6 +80,8 @@ def test_the_previous_release_runs_on_advances_and_remainders(stand, released):
 
     run_previous(15)
     assert list_limits() == [20, 15, 15, 15, 15]
+    ledger = stand.sandbox.vault.read("rotator/targets/customers/console")["data"]
+    assert ledger["extensions"]["console_limit"]["suspended_until"] is None, "taken for an edit"
     run_previous(31 * 24 * 60)
     assert list_limits() == [20, 20, None, 15, 15]
     run(stand, "run", "--once")

@@ -43,6 +43,11 @@ class RunHistory(Frozen):
         follows_weekend = bool(earlier) and _MIN_WEEKEND < at - earlier[-1] < _MAX_WEEKEND
         return RunHistory((*earlier, at)[-_MAX_RUNS:], at if follows_weekend else self.resumed_at)
 
+    def find_interval(self) -> timedelta:
+        """Return the shortest gap between the runs, or zero if there are too few for a schedule."""
+        gaps = [later - earlier for earlier, later in pairwise(self.times)]
+        return min(gaps) if len(gaps) > 1 else timedelta()
+
     def has_missed_two_runs(self, now: datetime) -> bool:
         """Return whether the runs were regular, and at least two of them have been missed since."""
         gaps = [later - earlier for earlier, later in pairwise(self.times)]

@@ -49,6 +49,8 @@ class BudgetUsage(Frozen):
         lifetime_spent: what a lifetime limit would count as spent, or None if that is unknown.
         is_served_key_only: whether the limit is the served key's own, so that old keys do not count.
         configured_limit: the target's setting from which `limit` was computed, or None.
+        is_stop_pending: whether the limit is reached, but the served key can still spend.
+        since: when the target or its served key was created, whichever is earlier.
     """
 
     spent_this_month: float = 0.0
@@ -63,6 +65,8 @@ class BudgetUsage(Frozen):
     lifetime_spent: float | None = None
     is_served_key_only: bool = False
     configured_limit: float | None = None
+    is_stop_pending: bool = False
+    since: datetime | None = None
 
     @property
     def spent_fraction(self) -> float:
@@ -102,6 +106,7 @@ def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None)
     remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
     if key is not None and key.limit is not None:
         remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))
+    can_spend = remaining > 0
     if budget is not None and not is_shared_without_limit(snapshot):
         remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
     exempt = find_unenforced_keys(snapshot)
@@ -114,6 +119,7 @@ def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None)
             remaining=remaining, lifetime_spent=lifetime_spent, configured_limit=configured
         )
     reset = budget.limit.reset
+    first_seen = snapshot.ledger.first_seen
     return BudgetUsage(
         spent_against_limit=budget.total_spent,
         limit=budget.limit_amount,
@@ -126,6 +132,8 @@ def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None)
         exemption=describe_exemption(snapshot),
         lifetime_spent=lifetime_spent,
         configured_limit=configured,
+        is_stop_pending=can_spend and budget.is_exhausted(),
+        since=min(first_seen, key.created_at or first_seen) if key else first_seen,
     )
 
 

@@ -11,7 +11,12 @@ from collections.abc import Mapping
 from copy import replace
 
 from rotator.core.keys.model import IssuedKey, KeyLimit, clamp_limit, get_limit_period_end
-from rotator.core.ledger.console_limits import NO_RESET, LoweredLimit, find_lowered_limit
+from rotator.core.ledger.console_limits import (
+    NO_RESET,
+    LoweredLimit,
+    find_lowered_limit,
+    with_whole_amount,
+)
 from rotator.core.model.actions import NeedGuardrailBudget, NeedKeyLookup
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.advances import gives_advance, is_settling
@@ -19,7 +24,6 @@ from rotator.core.spending.limits import is_adjustable
 from rotator.core.spending.target_budgets import (
     build_budget,
     build_enforced_budget,
-    find_console_limit,
 )
 
 
@@ -40,9 +44,10 @@ def _build_configured_entry(snapshot: Snapshot, limit: KeyLimit) -> LoweredLimit
     whole = clamp_limit(snapshot.target.key.limit)
     if limit.amount is None or whole is None or limit.amount >= whole:
         return None
-    if (until := get_limit_period_end(limit.reset, snapshot.earliest_now)) is None:
-        return None  # The remainder of a lifetime limit is final.
     is_advance = limit.amount > 0 and gives_advance(snapshot)
+    if limit.reset is None and not is_advance:
+        return None  # The remainder of a lifetime limit is final.
+    until = get_limit_period_end(limit.reset, snapshot.earliest_now) or NO_RESET
     return LoweredLimit(
         limit.amount, whole, limit.reset, until, True, was_configured=True, is_advance=is_advance
     )
@@ -52,7 +57,7 @@ def build_new_key_entry(snapshot: Snapshot, key: IssuedKey) -> LoweredLimit | No
     """Return the entry of the served key's successor, or None if that has its whole limit."""
     if not _carries_remainder(snapshot) or key.limit is None:
         return _build_configured_entry(snapshot, key.own_limit)
-    was_unlimited = find_console_limit(snapshot) is None
+    was_unlimited = _find_own_limit(snapshot) is None
     # A recovery may fail to read the budget. Any other amount then counts as an edited budget,
     # which removes the key's limit.
     whole = (_find_carried_limit(snapshot) or key.own_limit).amount or 0.0
@@ -73,10 +78,21 @@ def _carries_remainder(snapshot: Snapshot) -> bool:
 
 def _find_carried_limit(snapshot: Snapshot) -> KeyLimit | None:
     """Return the whole console limit or guardrail's budget, if the served key has one."""
-    if own := find_console_limit(snapshot):
+    if own := _find_own_limit(snapshot):
         return own if own.amount and own.reset else None  # A lifetime limit is a remainder already.
     budget = snapshot.guardrail_budget or _find_recorded_limit(snapshot)
     return budget if budget and budget.amount else None
+
+
+def _find_own_limit(snapshot: Snapshot) -> KeyLimit | None:
+    """Return the served key's console limit, disregarding rotator's change and any top-up."""
+    served = snapshot.served
+    if served is None or (key := snapshot.find_served_key() or served.terms) is None:
+        return None
+    whole = with_whole_amount(snapshot.ledger, served.hash, key)
+    if whole.limit is None:
+        return None
+    return KeyLimit(whole.limit, whole.limit_reset, whole.include_byok_in_limit)
 
 
 def _find_recorded_limit(snapshot: Snapshot) -> KeyLimit | None:
@@ -96,7 +112,7 @@ def request_remainder_reads(snapshot: Snapshot) -> tuple[NeedKeyLookup | NeedGua
     if unread and not snapshot.has_failed_optional_lookup:
         return tuple(NeedKeyLookup(key_hash, is_optional=True) for key_hash in unread)
     is_known = (
-        find_console_limit(snapshot) or snapshot.guardrail_budget or _find_recorded_limit(snapshot)
+        _find_own_limit(snapshot) or snapshot.guardrail_budget or _find_recorded_limit(snapshot)
     )
     return (NeedGuardrailBudget(),) if _carries_remainder(snapshot) and not is_known else ()
 

@@ -226,7 +226,7 @@ def _build_served_key_budget(snapshot: Snapshot) -> Budget | None:
     now = snapshot.earliest_now
     if snapshot.served is None or key is None or key.limit is None or not key.limits_known:
         return None
-    limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+    limit = key.own_limit
     reading = get_key_spending(snapshot, snapshot.served)
     assert reading is not None  # the key was observed
     if reading.seen_at < get_limit_period_start(limit.reset, now) + RESET_LAG:
@@ -244,7 +244,7 @@ def has_spent_own_limit(snapshot: Snapshot) -> bool:
 
 def find_shared_console_limit(snapshot: Snapshot) -> KeyLimit | None:
     """Return the limit that all keys share, unless it is a guardrail's budget."""
-    return _find_shared_limit(snapshot) and find_console_limit(snapshot)
+    return _find_shared_limit(snapshot) and _find_console_limit(snapshot)
 
 
 def _find_shared_limit(snapshot: Snapshot) -> KeyLimit | None:
@@ -260,14 +260,14 @@ def _find_shared_limit(snapshot: Snapshot) -> KeyLimit | None:
         return None
     if not served.created_by_rotator and served.created_at > ledger.first_seen:
         return None  # An operator who creates and pastes a key has chosen what it may spend.
-    limit = find_console_limit(snapshot) or snapshot.guardrail_budget
+    limit = _find_console_limit(snapshot) or snapshot.guardrail_budget
     if limit is None or not limit.amount or limit.reset is None:
         return None
     suspended_until = find_sharing_suspension(snapshot) or record.suspended_until
     return None if suspended_until and snapshot.earliest_now < suspended_until else limit
 
 
-def find_console_limit(snapshot: Snapshot) -> KeyLimit | None:
+def _find_console_limit(snapshot: Snapshot) -> KeyLimit | None:
     """Return the served key's whole limit, as observed or else as recorded, if it has one."""
     served = snapshot.ledger.served
     if served is None or (key := snapshot.find_served_key() or served.terms) is None:
@@ -288,7 +288,7 @@ def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
     observed = snapshot.find_served_key()
     if served is None:
         return None
-    limit = find_console_limit(snapshot) or snapshot.guardrail_budget
+    limit = _find_console_limit(snapshot) or snapshot.guardrail_budget
     reset = limit.reset if limit is not None else None
     leaked_until = (
         *(entry.disabled_at or now for entry in ledger.retiring if entry.compromised),
@@ -297,9 +297,11 @@ def find_sharing_suspension(snapshot: Snapshot) -> datetime | None:
     period_start = get_limit_period_start(reset, now)
     has_leaked = served.compromised or any(time >= period_start for time in leaked_until)
     lowered = find_lowered_limit(ledger, served.hash)
-    is_edited = lowered and observed and now < lowered.until and lowered.is_superseded(observed)
-    if lowered and lowered.reset and is_edited and not has_budget_changed(snapshot, lowered):
-        return lowered.until
+    if lowered and lowered.reset and observed and now < lowered.until:
+        is_edited = lowered.is_superseded(observed) and not has_budget_changed(snapshot, lowered)
+        # A suspension defers a customer's reports, which only a top-up justifies.
+        if is_edited and (snapshot.target.leaked_key is None or lowered.is_temporary(observed)):
+            return lowered.until
     is_refilled = has_leaked and snapshot.target.leaked_key is None
     return get_limit_period_end(reset, now) if is_refilled else None
 

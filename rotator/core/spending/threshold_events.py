@@ -18,6 +18,8 @@ from rotator.core.spending.usage import REPORT_DECIMALS
 from rotator.core.target import HookEvent, HookFacts, ThresholdHook, parse_customer_ref
 
 _LIFETIME_RETENTION = timedelta(days=90)
+_NEW_CUSTOMER_AGE = timedelta(days=2)
+"""A younger customer may have signed up since the previous run, even of a daily schedule."""
 
 
 class ThresholdRecord(NamedTuple):
@@ -82,11 +84,11 @@ def plan_events(
         until = int(usage.resets_at.timestamp()) if usage.resets_at else 0
         expires = until or int(renewed_until.timestamp())
         if stored is not None and stored.until == until:
+            if usage.limit < stored.limit and stored.base and usage.is_stop_pending:
+                continue  # Another process may have a newer configuration, and keep the key going.
             record = _follow_limit(stored, usage.limit, usage.spent_against_limit, expires)
         elif hook.applies_to(name):
-            # A first payment is added to what the customer has spent on other plans.
-            is_prepaid = not until and parse_customer_ref(name) is not None
-            base = usage.spent_against_limit if is_prepaid else 0.0
+            base = _find_first_base(name, usage, at, has_record=stored is not None)
             record = ThresholdRecord(until, expires, limit=usage.limit, base=base)
         else:
             continue
@@ -98,6 +100,13 @@ def plan_events(
             failed = record._replace(failed_at=int(at.timestamp()))
             events.append((record.failed_at, ThresholdEvent(name, facts, delivered, failed)))
     return [event for _, event in sorted(events, key=itemgetter(0))], renewals
+
+
+def _find_first_base(name: str, usage: BudgetUsage, at: datetime, *, has_record: bool) -> float:
+    """Return the spending that precedes a period's thresholds. Prepaid credit is added to that."""
+    is_prepaid = usage.resets_at is None and parse_customer_ref(name) is not None
+    has_history = has_record or at - (usage.since or at) > _NEW_CUSTOMER_AGE
+    return usage.spent_against_limit if is_prepaid and has_history else 0.0
 
 
 def _follow_limit(

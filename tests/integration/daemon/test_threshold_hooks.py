@@ -3,6 +3,7 @@
 import hmac
 import json
 import threading
+from datetime import timedelta
 
 import pytest
 
@@ -177,3 +178,23 @@ def test_a_hook_that_could_not_work_is_refused(stand, settings, problem):
     result = stand.call("check", "--offline")
     assert result.exit_code != 0
     assert problem in " ".join(result.output.split())
+
+
+def test_a_new_trial_that_is_nearly_spent_before_the_first_run_gets_its_warning(stand, backend):
+    set_up(stand, backend.url(), names=(), group=GROUP.replace("monthly", "never"))
+    run(stand, "customer", "add", "acme")
+    spend(stand, 1.75)
+    run(stand, "run", "--once")
+    assert take(backend) == [("acme", 80, 1.75, 2)]
+
+
+def test_an_increase_that_ends_is_reported_once_it_has_stopped_the_key(stand, backend):
+    set_up(stand, backend.url())
+    spend(stand, 1)
+    run(stand, "customer", "set", "acme", "--limit", "9", "--until", "friday")
+    run(stand, "run", "--once")
+    spend(stand, 2)
+    stand.times.advance(timedelta(days=7))
+    for expected in ([], [("acme", 100, 3, 2)]):
+        run(stand, "run", "--once")
+        assert take(backend) == expected

@@ -107,7 +107,7 @@ def test_without_an_event_only_a_new_limit_is_written():
         assert backend.poll(1) == []
         assert read_thresholds(backend.context).version == version
     assert backend.problems() == []
-    assert backend.refreshes == 0
+    assert backend.refreshes == 2
 
 
 def test_a_process_that_has_missed_a_payment_does_not_take_it_back():
@@ -118,8 +118,16 @@ def test_a_process_that_has_missed_a_payment_does_not_take_it_back():
     assert backend.poll(1, is_other_process=True, known_limit=2.0) == []
     backend.spent["a"] = 9.9
     assert backend.poll(1, is_other_process=True) == []
-    assert backend.refreshes == 1
+    assert backend.refreshes == 2
     backend.limit = 2.0  # a refund
+    assert backend.poll(1, is_other_process=True) == ["a"]
+
+
+def test_a_process_that_has_missed_a_downgrade_does_not_take_it_for_a_raise():
+    backend = Backend("a")
+    backend.limit = 2.8
+    assert backend.poll() == backend.poll(1, is_other_process=True, known_limit=50.0) == []
+    backend.spent["a"] = 2.3
     assert backend.poll(1, is_other_process=True) == ["a"]
 
 

@@ -268,6 +268,11 @@ def test_an_upgrade_to_a_larger_guardrail_removes_the_remainder_of_a_budget(stan
         patch(stand, acme={"plan": "large"})
         daemon.wait(140)
         assert key_of(stand, "acme")["limit"] is None
+        patch(stand, acme={"leaked": served(stand)})
+        daemon.wait(20)
+    assert key_of(stand, "acme")["limit"] == 8.6
+    run(stand, "customer", "set", "acme", "--plan", "small")
+    assert key_of(stand, "acme")["limit"] is None
 
 
 def test_a_refill_after_a_rotation_gives_exactly_the_plan(stand):
@@ -276,3 +281,16 @@ def test_a_refill_after_a_rotation_gives_exactly_the_plan(stand):
     run(stand, "rotate", "acme")
     run(stand, "customer", "refill", "acme")
     assert key_of(stand, "acme")["limit_remaining"] == 20
+
+
+@pytest.mark.parametrize(("hours", "limit"), [(1, 2), (24, 20)])
+def test_a_manual_run_soon_after_a_rare_scheduled_run_gives_no_advance(
+    stand, advance_clock, hours, limit
+):
+    start(stand, "acme")
+    for _ in range(2):
+        advance_clock(timedelta(hours=hours))
+        run(stand, "run", "--once")
+    advance_clock(timedelta(minutes=20))
+    report(stand)
+    assert key_of(stand, "acme")["limit"] == limit

@@ -8,7 +8,7 @@ import pytest
 
 from rotator.core.keys.model import get_limit_period_end
 from rotator.core.spending.budget_usage import BudgetUsage
-from rotator.core.spending.threshold_events import plan_events
+from rotator.core.spending.threshold_events import ThresholdRecord, plan_events
 from rotator.core.target import HookEvent, HookInfo, ThresholdHook
 
 AT = datetime(2027, 1, 12, 9, tzinfo=UTC)
@@ -78,11 +78,25 @@ def test_every_payment_has_a_warning_with_a_fifth_left():
 
 
 @pytest.mark.parametrize(
-    ("name", "reset", "count"), [(ACME, None, 0), (ACME, "monthly", 1), ("app", None, 1)]
+    ("name", "reset", "days", "count"),
+    [(ACME, None, 3, 0), (ACME, None, 1, 1), (ACME, "monthly", 3, 1), ("app", None, 3, 1)],
 )
-def test_only_prepaid_credit_is_measured_from_the_first_balance(name, reset, count):
-    events, _ = plan_events(HOOK, {name: usage(45, 55, reset)}, AT, {})
-    assert len(events) == count
+def test_only_an_old_customers_credit_is_measured_from_the_first_balance(name, reset, days, count):
+    figures = usage(45, 55, reset, since=AT - timedelta(days=days))
+    assert len(plan_events(HOOK, {name: figures}, AT, {})[0]) == count
+
+
+def test_a_first_payment_on_the_day_of_the_sign_up_is_measured_from_the_balance():
+    _, records = plan(usage(2, 2.5, since=AT))
+    assert not plan(usage(9, 11, None, since=AT), records[ACME])[0]
+
+
+def test_a_lower_limit_that_has_not_stopped_the_key_takes_no_raise_back():
+    record = ThresholdRecord(int(RESET.timestamp()), int(RESET.timestamp()), 0, 100, base=50)
+    assert plan(usage(55, 50, is_stop_pending=True), record) == ([], {})
+    assert plan(usage(55, 50), record)[0]
+    assert plan(usage(55, 50, is_stop_pending=True), record._replace(base=0))[0]
+    assert plan(usage(100, 100, is_stop_pending=True), record)[0]
 
 
 @pytest.mark.parametrize("raised", [80, inf])

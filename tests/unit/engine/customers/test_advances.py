@@ -192,6 +192,36 @@ def test_other_rotations_give_the_whole_limit(kind):
     assert customer.limit == (None if kind == "guardrail" else 50)
 
 
+@pytest.mark.parametrize("kind", ["console", "guardrail", "lifetime guardrail"])
+def test_a_lower_limit_from_the_console_outlasts_the_remainder(kind):
+    customer = having_spent(10, kind)
+    customer.press()
+    customer.run()
+    customer.edit(15, limit_reset="monthly")
+    customer.run()
+    customer.press()
+    customer.run()
+    assert customer.limit == 5
+    customer.run(after=APRIL + HOUR - customer.now)
+    assert customer.limit == 15
+
+
+@pytest.mark.parametrize("kind", ["console", "guardrail"])
+@pytest.mark.parametrize(("edit", "left", "whole"), [(60, 30, 60), (45, 20, 50)])
+def test_after_a_raise_in_the_console_a_press_gives_no_fresh_money(kind, edit, left, whole):
+    customer = having_spent(10, kind)
+    customer.press()
+    customer.run()
+    customer.edit(edit, limit_reset="monthly")
+    customer.spend(20)
+    customer.report()
+    customer.run()
+    customer.run()
+    assert customer.limit == left
+    customer.run(after=APRIL + HOUR - customer.now)
+    assert customer.limit == (None if (kind, whole) == ("guardrail", 50) else whole)
+
+
 def test_a_lifetime_limit_from_the_console_passes_on_its_remainder():
     customer = Customer("console")
     customer.edit(50, limit_reset=None)

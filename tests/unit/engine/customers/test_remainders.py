@@ -111,13 +111,16 @@ def test_a_suspended_customer_gets_the_whole_limit_when_resumed():
     assert customer.limit == 50
 
 
-def test_an_advance_is_raised_even_if_the_limit_is_removed_meanwhile():
-    customer = Customer()
+@pytest.mark.parametrize(("kind", "later"), [("monthly", 50), ("prepaid", 40)])
+def test_an_advance_is_raised_even_if_the_limit_is_removed_meanwhile(kind, later):
+    customer = Customer(kind)
     customer.spend(10)
     customer.press()
     customer.change(key=KeySettings())
     customer.wait(7)
     assert customer.limit == 40
+    run_after_reset(customer)
+    assert (customer.limit, find_lowered_limit(customer.ledger, customer.served)) == (later, None)
 
 
 def test_the_remainder_of_a_lifetime_limit_stays():
