@@ -309,6 +309,43 @@ def test_a_command_and_the_unsynced_write_before_it_count_as_two_writes(company:
     assert inactive_targets(company.sync_each(FIRST)) == {"shop/acme", "shop/beta"}
 
 
+@pytest.mark.parametrize("is_synced_first", [False, True])
+def test_a_reactivation_just_before_a_command_writes_the_list_is_not_a_stale_write(
+    company: Company, is_synced_first: bool
+) -> None:
+    groups = company.sync_once()
+    faults, context = company.process()
+
+    def before_each(_service: str, name: str, _acts: bool) -> None:
+        if name == "write" and company.vault.current(LIST) == LAST:
+            company.vault.put(LIST, LAST | {"beta": ON})
+            if is_synced_first:
+                company.sync_once()
+
+    faults.before_each = before_each
+    groups.write_settings(context, SHOP, {"gamma": OFF}, bypass_stop_limit=True)
+    groups = company.sync_once()
+    assert inactive_targets(groups) == {"shop/acme", "shop/gamma"}
+    assert not list(groups.warnings())
+
+
+@pytest.mark.parametrize(
+    ("written", "right", "warning_count"),
+    [(LAST | {"beta": ON}, LAST | {"beta": ON}, 0), (FIRST, LAST, 1)],
+    ids=["reverts one write", "reverts two writes"],
+)
+def test_a_command_that_crashed_before_writing_the_list_does_not_count_as_a_write(
+    company: Company, written: dict[str, Any], right: dict[str, Any], warning_count: int
+) -> None:
+    groups = company.sync_once()
+    faults, context = company.process()
+    faults.choose = nth("vault.write", 1, Kind.DIE_BEFORE)
+    with pytest.raises(ProcessDeath):
+        groups.write_settings(context, SHOP, {"gamma": OFF}, bypass_stop_limit=True)
+    assert len(stale_write_ids(company.sync_once(written))) == warning_count
+    assert company.vault.current(LIST) == right
+
+
 def test_a_command_repairs_a_stale_list_that_it_finds(company: Company) -> None:
     groups = company.sync_each(LAST)
     company.vault.put(LIST, FIRST)
