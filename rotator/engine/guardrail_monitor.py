@@ -39,7 +39,7 @@ def list_applications(
     for snapshot in snapshots:
         ledger = snapshot.observed_ledger.ledger
         target = snapshot.target
-        is_watched = not target.is_customer or (target.leaked_key and target.key.limit is None)
+        is_watched = not target.is_customer or target.inherits_remainder
         if not is_watched or ledger is None or ledger.served is None:
             continue
         served = listing.keys.get(ledger.served.hash)

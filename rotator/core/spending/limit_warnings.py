@@ -57,16 +57,19 @@ def plan_limit_warning(snapshot: Snapshot) -> Plan | None:
     """
     if snapshot.listing is None or snapshot.request is not None or not snapshot.may_read_values:
         return None  # a pending warning must not hide what else `status` has to show
+    served = snapshot.served
     previous, warning = snapshot.ledger.limit_warning, _build_observed_warning(snapshot)
     if previous is not None and _is_warning_outdated(snapshot, previous):
         # Look the key up again before clearing the warning: another process may have recorded the
         # warning after this listing was fetched.
-        served = snapshot.served
         if served is not None and served.hash not in snapshot.lookups:
             return Plan(Reason.LIMIT_DIFFERS, needs=(NeedKeyLookup(served.hash),))
         return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(_CLEAR_WARNING))
     if warning is None or (previous is not None and _covers_warning(previous, warning)):
         return None
+    if snapshot.target.inherits_remainder and served and served.hash not in snapshot.lookups:
+        # Another process may have raised an advance since the listing.
+        return Plan(Reason.LIMIT_NEAR, needs=(NeedKeyLookup(served.hash),))
     return Plan(Reason.LIMIT_NEAR, UpdateLedger(edits.RecordLimitWarning(warning)))
 
 

@@ -71,9 +71,8 @@ def build_new_key_entry(snapshot: Snapshot, key: IssuedKey) -> LoweredLimit | No
 
 def _carries_remainder(snapshot: Snapshot) -> bool:
     """Return whether a customer's leaked key is to be replaced, and has no configured limit."""
-    target = snapshot.target
     served = snapshot.served
-    return bool(target.leaked_key and target.key.limit is None and served and served.compromised)
+    return snapshot.target.inherits_remainder and served is not None and served.compromised
 
 
 def _find_carried_limit(snapshot: Snapshot) -> KeyLimit | None:

@@ -10,7 +10,10 @@ from rotator.core.reasons import Reason
 from rotator.core.spending.advances import MAX_RUN_GAP, is_settling
 from rotator.core.spending.budget_usage import compute_budget_usage
 from rotator.core.target import KeySettings
+from rotator.engine.observation.key_listing import list_account_keys
+from rotator.engine.observation.key_watch import compute_budget_usages, observe_with_listing
 from rotator.engine.reconcile import reconcile
+from rotator.engine.resync import resync
 from tests.support.fakes.faults import Kind, nth
 from tests.support.samples.builders import DAY, HOUR, MINUTE
 from tests.unit.engine.customers.button import KINDS, Customer
@@ -152,6 +155,31 @@ def test_a_spent_advance_is_a_wait_and_no_spent_limit(kind):
     customer.spend(36)
     customer.run()
     assert list_reasons(customer.run()) == [Reason.LIMIT_SPENT]
+
+
+@pytest.mark.parametrize("kind", ["console", "guardrail"])
+@pytest.mark.parametrize("spent", [0, 10])
+def test_a_listing_from_before_the_raise_shows_no_spent_limit(kind, spent):
+    customer = having_spent(spent, kind)
+    customer.press()
+    customer.spend(customer.limit)
+    customer.harness.clock.advance(6 * MINUTE)
+    context = customer.daemon.context
+    raising = resync(context, customer.harness.targets)
+    snapshots = [report.snapshot for report in raising.reports]
+    assert compute_budget_usages(snapshots, raising.account, customer.now) == {}
+    customer.harness.clock.advance(MINUTE)
+    assert compute_budget_usages(snapshots, list_account_keys(context, frozenset()), customer.now)
+
+    # Another daemon has listed the keys at the same time.
+    observation = observe_with_listing(context, customer.target, None, raising.account)
+    reconcile(context, customer.target, observation=observation)
+    assert not [
+        event for _, event in customer.harness.trail.lines if event.name == "target.spending"
+    ]
+    assert customer.limit == (None if (kind, spent) == ("guardrail", 0) else 50 - spent)
+    customer.run(after=APRIL + HOUR - customer.now)
+    assert customer.limit == (None if kind == "guardrail" else 50)
 
 
 @pytest.mark.parametrize("kind", ["guardrail", "default guardrail", "lifetime guardrail"])
