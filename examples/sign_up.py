@@ -269,7 +269,9 @@ async def ask(customer: SignedIn, form: Form) -> Response:
         json={"model": "openrouter/auto", "messages": [question], "max_tokens": 1000},
     )
     if answer.status_code in (401, 402, 403):
-        return page(402, problem="Your plan is used up or suspended.")
+        reason = ((await read_status(customer)).get("problem") or {}).get("reason", "")
+        unknown = "Your key cannot spend right now. Please try again in a few minutes."
+        return page(402, problem=NOTICES.get(reason, unknown))
     said = answer.raise_for_status().json()["choices"][0]["message"]["content"]
     status = await read_status(customer)
     return page(customer=customer, question=question["content"], answer=said, left=status)

@@ -262,6 +262,7 @@ def test_an_upgrade_to_a_larger_guardrail_removes_the_remainder_of_a_budget(stan
         assert key_of(stand, "acme")["limit"] == 1
         daemon.wait(360)
         assert key_of(stand, "acme")["limit"] == 6
+        assert not daemon.daemon.state.list_account_stops(), "a customer's budget is routine"
         stand.sandbox.calls.reset()
         daemon.wait(180)
         assert not stand.sandbox.calls.count("openrouter", "GET", "*polic*")

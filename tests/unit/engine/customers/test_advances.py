@@ -1,17 +1,29 @@
 """The successor of a key that a customer reports has an advance, and then the remainder."""
 
+from contextlib import nullcontext
 from copy import replace
 from datetime import UTC, datetime
 
 import pytest
 
-from rotator.core.ledger.console_limits import read_shared_limit
+from rotator.core.keys.model import KeyLimit
+from rotator.core.ledger import edits
+from rotator.core.ledger.console_limits import find_lowered_limit, read_shared_limit
+from rotator.core.model.actions import SetKeyLimit
+from rotator.core.planner.invariants import InvariantViolationError, assert_invariants
 from rotator.core.reasons import Reason
 from rotator.core.spending.advances import MAX_RUN_GAP, is_settling
 from rotator.core.spending.budget_usage import compute_budget_usage
+from rotator.core.spending.reached_limits import check_limit_exhausted
 from rotator.core.target import KeySettings
 from rotator.engine.observation.key_listing import list_account_keys
-from rotator.engine.observation.key_watch import compute_budget_usages, observe_with_listing
+from rotator.engine.observation.key_watch import (
+    compute_budget_usages,
+    observe_targets_with_listing,
+    observe_with_listing,
+    observe_with_served_key,
+)
+from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.reconcile import reconcile
 from rotator.engine.resync import resync
 from tests.support.fakes.faults import Kind, nth
@@ -125,6 +137,98 @@ def test_an_old_key_that_cannot_be_looked_up_delays_no_replacement(kind):
     assert customer.daemon.faults.hit
     assert (customer.list_working_keys(), customer.limit) == ([customer.served], 4)
     assert customer.served != leaked
+
+
+def test_the_five_minutes_begin_when_the_old_key_is_disabled():
+    customer = having_spent(10)
+    late = customer.now + 3 * MINUTE
+    customer.daemon.faults.choose = lambda _, name, __: (
+        Kind.ERROR if name == "disable" and customer.now < late else None
+    )
+    customer.press()
+    customer.wait(7)
+    assert (customer.list_working_keys(), customer.limit) == ([customer.served], 4)
+    customer.wait(10)
+    assert customer.limit == 40
+
+
+def test_a_daemon_raises_the_advance_although_no_key_changes():
+    customer = having_spent(10)
+    customer.press()
+    customer.wait(1)
+    customer.request_resync()
+    customer.wait(6)
+    assert customer.limit == 40
+
+
+def test_with_unknown_spending_there_is_no_advance_because_no_run_would_raise_it():
+    customer = having_spent(10, "prepaid")
+    unknown = edits.SetFields("restored", {"has_complete_spending": False})
+    edit_ledger(customer.daemon.context, customer.target, unknown)
+    customer.press()
+    assert customer.limit == 40
+    customer.spend(40)
+    customer.change(key=KeySettings(limit=90.0, limit_reset="never"))
+    assert Reason.ADVANCE_SPENT not in list_reasons(customer.run())
+
+
+@pytest.mark.parametrize("has_raise", [False, True])
+def test_a_spent_advance_is_a_wait_until_a_run_has_raised_it(has_raise):
+    customer = having_spent(10, "prepaid")
+    customer.press()
+    if has_raise:
+        customer.change(key=KeySettings(limit=60.0, limit_reset="never"))
+        customer.wait(1)
+    customer.account.deviations.spending_lag_seconds = 0
+    customer.spend(customer.limit)
+    customer.harness.clock.advance((1 if has_raise else 10) * MINUTE)
+    assert observe_limit(customer).reason is Reason.ADVANCE_SPENT
+
+    customer.run()
+    customer.spend(customer.account._keys[customer.served].remaining(customer.now))
+    customer.change(key=KeySettings(limit=90.0, limit_reset="never"))
+    assert observe_limit(customer).reason is Reason.LIMIT_SPENT
+
+
+def test_a_routine_remainder_is_no_advance():
+    customer = having_spent(10, "prepaid")
+    customer.rotate()
+    customer.spend(40)
+    customer.wait(5)
+    customer.change(key=KeySettings(limit=90.0, limit_reset="never"), leaked_key="0" * 64)
+    assert observe_limit(customer).reason is Reason.LIMIT_SPENT
+
+
+def observe_limit(customer):
+    (snapshot,) = observe_targets_with_listing(customer.daemon.context, [customer.target])
+    return check_limit_exhausted(snapshot)
+
+
+@pytest.mark.parametrize(("reported", "limit"), [(True, 0), (False, 50)])
+def test_only_a_report_passes_on_a_stop_or_a_remainder_from_the_console(reported, limit):
+    customer = having_spent(10, "console")
+    if reported:
+        customer.edit(0)
+        customer.press()
+    else:
+        customer.press()
+        customer.rotate()
+    customer.run(after=31 * DAY if reported else MINUTE)
+    assert (customer.limit, find_lowered_limit(customer.ledger, customer.served)) == (limit, None)
+
+
+@pytest.mark.parametrize(
+    ("edit", "amount", "is_allowed"),
+    [(4, 40, True), (4, 60, False), (4, None, False), (7, 40, False)],
+)
+def test_the_invariants_allow_only_an_untouched_advance_to_be_raised(edit, amount, is_allowed):
+    customer = having_spent(10, "console")
+    customer.press()
+    customer.edit(edit)
+    observation = observe_with_served_key(customer.daemon.context, customer.target, None)
+    action = SetKeyLimit(customer.served, KeyLimit(amount, "monthly", False))
+    with nullcontext() if is_allowed else pytest.raises(InvariantViolationError):
+        assert_invariants(observation.snapshot, action)
 
 
 def test_a_payment_during_the_advance_arrives_with_the_remainder():

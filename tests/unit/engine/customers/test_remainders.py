@@ -128,6 +128,7 @@ def test_the_remainder_of_a_lifetime_limit_stays():
     customer.spend(45)
     customer.wait(5)
     customer.rotate()
+    assert find_lowered_limit(customer.ledger, customer.served) is None
     customer.change(key=KeySettings())
     run_after_reset(customer)
     assert customer.limit == 5
