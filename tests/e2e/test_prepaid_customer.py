@@ -5,6 +5,7 @@
 
 import threading
 import uuid
+from datetime import datetime
 
 import httpx
 import hvac
@@ -28,6 +29,8 @@ quarantine = "1s"
 HOOK = """
 [group.plan.credit]
 prepaid = true
+[policy.customers]
+every = "never"
 [[hook]]
 on = "threshold"
 at = [80, 100]
@@ -68,7 +71,7 @@ def test_six_payments_and_three_quick_presses(stand, real_vault, mount):
         shop(ROTATOR_URL="", **secrets, **vault) as (module, address),
         httpx.Client(base_url=address, timeout=60, follow_redirects=True) as visitor,
     ):
-        group = GROUP.replace('"standard"', '"on-request"') + PLANS + HOOK.format(address)
+        group = GROUP.replace('"standard"', '"customers"') + PLANS + HOOK.format(address)
         http = table(more='allowances = { env = "ALLOWANCES_TOKEN" }')
         stand.write(
             APPLICATIONS, POLICY, daemon='watch = "1s"', more=http + group, vault=real_vault.address
@@ -135,13 +138,15 @@ def test_six_payments_and_three_quick_presses(stand, real_vault, mount):
             reader.join(240)
             assert ended(process)[0] == 0
     assert fleet.report().failures == ()
-    created = [
-        event["limit"]
+    events = [
+        event
         for event in stand.events()
-        if (event["event"], event["phase"]) == ("key.create", "intent")
-        and event["target"].startswith("customers/")
+        if event["phase"] == "intent" and (event["target"] or "").startswith("customers/")
     ]
+    created = [event["limit"] for event in events if event["event"] == "key.create"]
     assert created == [7, 2.9, 2.8, 2.7]
+    last = {event["event"]: datetime.fromisoformat(event["ts"]) for event in events}
+    assert (last["key.limit"] - last["key.disable"]).total_seconds() >= (300 if FULL else 3)
 
 
 def wait_for_prepaid_record(vault, mount):
