@@ -3,6 +3,7 @@
 from contextlib import nullcontext
 from copy import replace
 from datetime import UTC, datetime
+from itertools import count
 
 import pytest
 
@@ -132,7 +133,10 @@ def test_an_old_key_that_cannot_be_looked_up_delays_no_replacement(kind):
     customer.press()
     customer.report()
     leaked = customer.served
-    customer.daemon.faults.choose = nth("openrouter.get", 3, Kind.ERROR)
+    lookups = count(1)
+    customer.daemon.faults.choose = lambda _, name, __: (
+        Kind.ERROR if name == "get" and customer.served == leaked and next(lookups) > 2 else None
+    )
     reconcile(customer.daemon.context, customer.target)
     assert customer.daemon.faults.hit
     assert (customer.list_working_keys(), customer.limit) == ([customer.served], 4)
@@ -352,6 +356,28 @@ def test_after_a_raise_in_the_console_a_press_gives_no_fresh_money(kind, edit, l
     assert customer.limit == left
     customer.run(after=APRIL + HOUR - customer.now)
     assert customer.limit == (None if (kind, whole) == ("guardrail", 50) else whole)
+
+
+def test_a_top_up_of_a_lifetime_remainder_defers_no_report():
+    customer = having_spent(10, "lifetime guardrail")
+    customer.press()
+    customer.run()
+    customer.edit(45)
+    customer.run()
+    customer.press()
+    assert customer.limit == 4
+
+
+@pytest.mark.parametrize(("kind", "runs"), [("monthly", 1), ("console", 2)])
+def test_a_run_omits_no_other_figures(kind, runs):
+    customer = having_spent(10, kind)
+    customer.press()
+    for _ in range(runs):
+        customer.harness.clock.advance(6 * MINUTE)
+        result = resync(customer.daemon.context, customer.harness.targets)
+    snapshots = [report.snapshot for report in result.reports]
+    (usage,) = compute_budget_usages(snapshots, result.account, customer.now).values()
+    assert usage.limit == 50
 
 
 def test_a_lifetime_limit_from_the_console_passes_on_its_remainder():
