@@ -43,14 +43,17 @@ class RunHistory(Frozen):
         follows_weekend = bool(earlier) and _MIN_WEEKEND < at - earlier[-1] < _MAX_WEEKEND
         return RunHistory((*earlier, at)[-_MAX_RUNS:], at if follows_weekend else self.resumed_at)
 
+    def _list_gaps(self) -> list[timedelta]:
+        return [later - earlier for earlier, later in pairwise(self.times)]
+
     def find_interval(self) -> timedelta:
         """Return the shortest gap between the runs, or zero if there are too few for a schedule."""
-        gaps = [later - earlier for earlier, later in pairwise(self.times)]
+        gaps = self._list_gaps()
         return min(gaps) if len(gaps) > 1 else timedelta()
 
     def has_missed_two_runs(self, now: datetime) -> bool:
         """Return whether the runs were regular, and at least two of them have been missed since."""
-        gaps = [later - earlier for earlier, later in pairwise(self.times)]
+        gaps = self._list_gaps()
         # A gap shows a schedule if it recurs, or if it is the usual interval.
         pairs = combinations((DEFAULT_RUN_INTERVAL, *gaps), 2)
         if not any(abs(first - second) <= first * _INTERVAL_TOLERANCE for first, second in pairs):

@@ -9,7 +9,7 @@ from datetime import timedelta
 
 from rotator.core.ledger.model import Claim, ClaimKind
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.reasons import EMERGENCY_REASONS, Reason
+from rotator.core.reasons import LEAK_REASONS, Reason
 
 EMERGENCY_CLAIM_TIMEOUT = timedelta(seconds=90)
 """Maximum timeout of an emergency's claim. If the command is killed, another process can soon take
@@ -31,8 +31,7 @@ def build_claim(
     timeout = snapshot.settings.claim_timeout
     ledger = snapshot.ledger
     # After a failure, an emergency gets the full timeout, because slow services may be the cause.
-    is_leak = reason in EMERGENCY_REASONS or reason is Reason.PUT_BACK_COMPROMISED
-    if is_leak and ledger.failure is None:
+    if reason in LEAK_REASONS and ledger.failure is None:
         timeout = min(timeout, EMERGENCY_CLAIM_TIMEOUT)
     return Claim(
         kind=kind,

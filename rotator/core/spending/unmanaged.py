@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable
 from datetime import datetime
 
-from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason, get_limit_period_end
+from rotator.core.keys.model import IssuedKey, find_invalid_reason, get_limit_period_end
 from rotator.core.keys.owner import classify_key
 from rotator.core.spending.budget import count_against_limit
 from rotator.core.spending.usage import UNMANAGED_KEYS_TARGET, Allowance, UsageSnapshot
@@ -50,6 +50,6 @@ def find_unmanaged_keys(
 def _compute_allowance(key: IssuedKey, now: datetime) -> Allowance | None:
     if key.limit is None:
         return None
-    limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+    limit = key.own_limit
     spent = count_against_limit(limit, key) or 0.0
     return Allowance(spent, key.limit, get_limit_period_end(key.limit_reset, now))
