@@ -9,16 +9,22 @@ from rotator.core.spending.budget_usage import BudgetUsage
 from rotator.daemon.controller.state import DaemonState
 
 
-def describe_allowance(state: DaemonState, name: str) -> dict[str, Any] | None:
-    """Return the fields for a target's most recent figures, or None if there are no figures."""
+def find_latest_usage(state: DaemonState, name: str) -> tuple[BudgetUsage, datetime] | None:
+    """Return a target's most recent figures and their time, or None if there are no figures."""
     usage = state.budget_usage.get(name)
     observed_at = state.budget_usage_at
     if (reconciled := _find_reconciled_usage(state, name)) is not None and (
         usage is None or observed_at is None or reconciled[1] >= observed_at
     ):
-        usage, observed_at = reconciled
-    if usage is None or observed_at is None:
+        return reconciled
+    return None if usage is None or observed_at is None else (usage, observed_at)
+
+
+def describe_allowance(state: DaemonState, name: str) -> dict[str, Any] | None:
+    """Return the fields for a target's most recent figures, or None if there are no figures."""
+    if (latest := find_latest_usage(state, name)) is None:
         return None
+    usage, observed_at = latest
     unlimited = {"spent": round(usage.spent_this_month, 6), "limit": None, "until": None}
     allowance = usage.allowance.to_json() if usage.allowance is not None else unlimited
     return {

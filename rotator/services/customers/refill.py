@@ -51,15 +51,18 @@ def _compute_refill(
     usage = compute_budget_usage(snapshot)
     if usage.resets_at is None:
         raise InvalidSettingError(f"has a lifetime limit, which has no period to refill. {instead}")
-    refill = LimitIncrease(round(usage.spent_against_limit + regular, 2), usage.resets_at)
+    refill = LimitIncrease(
+        round(usage.spent_against_limit + regular, 2), usage.resets_at, is_refill=True
+    )
     # Also for a limit of 0, with which a refill would add nothing.
     if not 0 < regular < refill.limit:
         return None
     # A customer has only one increase, so a refill must not take away any part of the current one.
+    # The sync adds a pack again.
     if (current := group.effective_increase(customer)) is not None:
-        if current.limit >= refill.limit and current.until >= refill.until:
+        if current.allowance >= refill.limit and current.until >= refill.until:
             return None
-        if current.limit > refill.limit or current.until > refill.until:
+        if current.allowance > refill.limit or current.until > refill.until:
             raise InvalidSettingError(
                 f"would lose the increase that lasts until {format_utc_day(current.until)}. {instead}"
             )

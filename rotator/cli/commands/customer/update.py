@@ -61,6 +61,9 @@ def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool)
                 "A limit of $0 rejects every request; `--limit unlimited` means no limit."
             )
         _explain_resume(outcomes)
+    for change in result.changes:
+        if change.credit_note:  # Also with --json, and if the key could not be changed yet.
+            warn(f"{group.name}/{change.customer}: {change.credit_note}")
     if request.is_resume:
         _warn_of_reopened_access(group, result.changes)
     return outcomes_exit_code(outcomes, management_key_rejected=result.management_key_rejected)

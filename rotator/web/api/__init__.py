@@ -1,0 +1,1 @@
+"""The routes below ``/v1/``, with which a backend manages its customers on either store."""
