@@ -90,7 +90,7 @@ class RequestEvaluation(Frozen):
                 records, new = self._write_increase(payment, limit)
             if payment.amount and payment.kind != "refund":
                 is_lost |= find_early_credit_end(group, name, new, now) < NEVER
-        if is_lost and not request.discards_credit:
+        if is_lost and not (request.discards_credit or request.is_new):
             message = "this would erase unspent paid credit, now or at a scheduled change of plan"
             raise RefusalError("credit_would_be_lost", message)
         return records, new
