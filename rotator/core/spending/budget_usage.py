@@ -51,6 +51,7 @@ class BudgetUsage(Frozen):
         configured_limit: the target's setting from which `limit` was computed, or None.
         is_stop_pending: whether the limit is reached, but the served key can still spend.
         since: when the target or its served key was created, whichever is earlier.
+        has_advance: whether the served key has yet to get its remainder.
     """
 
     spent_this_month: float = 0.0
@@ -67,6 +68,7 @@ class BudgetUsage(Frozen):
     configured_limit: float | None = None
     is_stop_pending: bool = False
     since: datetime | None = None
+    has_advance: bool = False
 
     @property
     def spent_fraction(self) -> float:
@@ -134,6 +136,7 @@ def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None)
         configured_limit=configured,
         is_stop_pending=can_spend and budget.is_exhausted(),
         since=min(first_seen, key.created_at or first_seen) if key else first_seen,
+        has_advance=bool(snapshot.target.leaked_key and find_pending_remainder(snapshot)),
     )
 
 

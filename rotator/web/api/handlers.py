@@ -14,7 +14,6 @@ from rotator.core.customers.requests import CustomerRequest, RefusalError
 from rotator.core.customers.scheduled_settings import utc_midnight
 from rotator.core.formatting import short_hash
 from rotator.core.planner.reported_leaks import find_reported_key
-from rotator.core.spending.remainders import find_pending_remainder
 from rotator.core.target import CustomerRef
 from rotator.daemon.controller.state import DaemonState, require_context
 from rotator.daemon.customer_wakeup import CustomerWakeup
@@ -22,6 +21,7 @@ from rotator.daemon.customer_writer import CustomerWriter
 from rotator.engine.customers.keys import look_up_spending, read_served_key
 from rotator.engine.observation.ledgers import read_ledger
 from rotator.structs import Frozen
+from rotator.web.allowance import find_latest_usage
 from rotator.web.api import schemas
 from rotator.web.api.customer import describe_customer, find_settings
 from rotator.web.api.routes import Route
@@ -209,7 +209,8 @@ class ApiHandlers:
         return described
 
     def _has_advance(self, customer: CustomerRef) -> bool:
-        return any(map(find_pending_remainder, self._state.registry.snapshots([str(customer)])))
+        latest = find_latest_usage(self._state, str(customer))
+        return latest is not None and latest[0].has_advance
 
 
 def _build_request(customer_id: str, body: schemas.Input) -> CustomerRequest:
