@@ -235,6 +235,15 @@ def test_a_refill_gives_the_whole_limit_again(stand):
     assert stand.issued()[key]["limit"] == 35
 
 
+@covers("customer credit")
+def test_a_payment_is_added_to_the_limit_once(stand):
+    stand.write([], more=GROUP)
+    run(stand, "rotator customer add acme")
+    for _ in range(2):
+        run(stand, "rotator customer credit acme --amount 10 --expires period_end --id pi_1")
+    assert [key["limit"] for key in stand.issued().values()] == [30]
+
+
 @covers("customer import", "customer list")
 def test_customers_are_imported_and_listed(stand):
     stand.write([], more=GROUP)

@@ -33,8 +33,7 @@ from rotator.core.customers.settings import (
     try_parse_settings,
 )
 from rotator.core.customers.sync import sync_roster
-from rotator.core.spending.target_budgets import compute_lifetime_spending
-from rotator.core.target import STOPPED_STATES, AccessState
+from rotator.core.target import NEVER_RESETS, STOPPED_STATES, AccessState
 from rotator.structs import Frozen
 
 
@@ -162,6 +161,6 @@ class RequestEvaluation(Frozen):
         if group.is_prepaid(old) or not group.includes_prepaid_plan(old.schedules.get("plan")):
             return False
         limit = (try_parse_settings(self.records.entry) or {}).get("limit")
-        spent = (snapshot and compute_lifetime_spending(snapshot)) or 0.0
+        spent = compute_spent(group, replace(old, limit_reset=NEVER_RESETS), snapshot) or 0.0
         is_dropped = "limit" not in (try_parse_settings(entry) or {})
         return is_dropped and isinstance(limit, int | float) and limit > spent

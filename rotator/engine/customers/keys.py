@@ -14,16 +14,11 @@ _MAX_KEY_READS = 20
 _KEY_READ_PAUSE_SECONDS = 0.1
 
 
-def look_up_spending(context: Context, target: Target) -> Snapshot | None:
-    """Return a snapshot with each key's current spending, or None if the ledger is unusable.
-
-    Raises:
-        ServiceError: a request failed.
-    """
+def look_up_spending(context: Context, target: Target) -> Snapshot:
+    """Return a snapshot with the current spending of each key. Raises `ServiceError`."""
     observation = observe(context, target)
-    if observation.snapshot.observed_ledger.error is not None:
-        return None
-    for key in observation.snapshot.ledger.list_tracked_keys():
+    ledger = observation.snapshot.observed_ledger.ledger
+    for key in ledger.list_tracked_keys() if ledger else ():
         look_up_key(context, observation, key.hash)
     return observation.snapshot
 

@@ -67,6 +67,14 @@ def test_a_payment_that_does_not_suit_the_plan_is_refused_and_keeps_its_id(api):
     assert api.pay("prepaid", "2", 20, "never").pick("limit_usd", "credit_usd") == (200, 520, 500)
 
 
+def test_a_customer_can_pay_before_the_first_key_exists(api, monkeypatch):
+    monkeypatch.setattr("rotator.daemon.customer_wakeup._MAX_AWAITED_PAUSE_SECONDS", 0.3)
+    api.fail(api="vault", method="POST", path="*/targets/customers/acme", status=400)
+    assert api.create("acme", plan="credit").status == 202
+    paid = api.pay("acme", "pi_1", 10, "never")
+    assert (paid["limit_usd"], paid["pending"]["reason"]) == (10, "being_created")
+
+
 def test_an_operators_increase_does_not_absorb_a_payment(api):
     api.create("acme", plan="pro")
     api.command("customer", "set", "acme", "--limit", "100", "--until", api.midnight(90)[:10])
