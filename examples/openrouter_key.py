@@ -31,8 +31,8 @@ log = logging.getLogger(__name__)
 class BeingPrepared(Exception):
     """The secret has no key. Normally, rotator creates the first key within a minute.
 
-    A customer who has ended, or whose sign-up was refused, has no key either. rotator's route
-    /allowances tells these cases apart: see sign_up.py.
+    A customer who has ended, or whose sign-up was refused, has no key either. rotator's
+    customer API tells these cases apart: see `rotator docs customer-signup`.
     """
 
 

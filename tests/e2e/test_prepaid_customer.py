@@ -12,8 +12,8 @@ import hvac
 import pytest
 
 from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget
-from tests.support.daemon.http_server import ended, running, table
-from tests.support.docs.shop import GROUP, PLANS, shop
+from tests.support.daemon.http_server import ended, running
+from tests.support.docs.shop import API, GROUP, PLANS, SECRETS, connect, shop
 from tests.support.stand import FIELD, eventually
 from tests.support.tiers import FULL
 
@@ -64,24 +64,19 @@ def start_daemon(stand):
 
 def test_six_payments_and_three_quick_presses(stand, real_vault, mount):
     account = stand.sandbox.account
-    secrets = {"ALLOWANCES_TOKEN": "made-up", "HOOK_SECRET": "shared"}
-    stand.environment |= secrets | {"STAND_VAULT_TOKEN": real_vault.root_token}
-    vault = {"VAULT_ADDR": real_vault.address, "VAULT_TOKEN": real_vault.root_token}
+    stand.environment |= SECRETS | {"STAND_VAULT_TOKEN": real_vault.root_token}
     with (
-        shop(ROTATOR_URL="", **secrets, **vault) as (module, address),
+        shop() as (module, address),
         httpx.Client(base_url=address, timeout=60, follow_redirects=True) as visitor,
     ):
         group = GROUP.replace('"standard"', '"customers"') + PLANS + HOOK.format(address)
-        http = table(more='allowances = { env = "ALLOWANCES_TOKEN" }')
         stand.write(
-            APPLICATIONS, POLICY, daemon='watch = "1s"', more=http + group, vault=real_vault.address
+            APPLICATIONS, POLICY, daemon='watch = "1s"', more=API + group, vault=real_vault.address
         )
         stand.path.write_text(stand.path.read_text().replace('"secret/', f'"{mount}/'))
         assert stand.call("run", "--once").exit_code == 0
         daemons = [start_daemon(stand) for _ in range(2)]
-        module.rotator.base_url = f"http://127.0.0.1:{daemons[0][1]}"
-        module.rotator.timeout = module.vault.timeout = module.APPLY_TIMEOUT = 60
-        module.vault.base_url = f"{real_vault.address}/v1/{mount}"
+        connect(module, daemons[0][1])
 
         def wait_for(text, seconds=120):
             eventually(lambda: text in visitor.get("/").text, text, seconds)
@@ -90,7 +85,10 @@ def test_six_payments_and_three_quick_presses(stand, real_vault, mount):
             return stand.issued()[customer.key_hash]["limit_remaining"]
 
         def buy(balance):
-            eventually(lambda: visitor.post("/buy").status_code == 200, "the payment is accepted")
+            form = {"payment": uuid.uuid4().hex}
+            eventually(
+                lambda: visitor.post("/buy", data=form).is_success, "the payment is accepted"
+            )
             eventually(lambda: get_remaining() == balance, "the key has the payment")
 
         with ConsumerFleet(

@@ -13,7 +13,7 @@ import pytest
 
 from rotator.sandbox.samples import SETTINGS
 from tests.support.docs import guides
-from tests.support.docs.markdown import blocks, part
+from tests.support.docs.markdown import blocks
 from tests.support.paths import ROOT
 from tests.support.scenarios.customers import GROUP
 from tests.support.scenarios.existing_keys import hash_of
@@ -52,36 +52,32 @@ def test_the_commands_of_the_customers_page_work(stand: Stand) -> None:
 def test_the_commands_for_plans_work(stand: Stand) -> None:
     stand.write([], policy=CALM, more=blocks("toml")[0] + blocks("toml")[-1])
     assert len(run_commands(stand, "Add a customer", "Change a plan")) > 8
-    acme, _ = stand.document("customer", "list")["members"]
-    assert (acme["state"], acme["plan"], acme["limit"]) == ("active", "credit", 35.5)
+    _, newco = stand.document("customer", "list")["members"]
+    assert (newco["state"], newco["plan"], newco["limit"]) == ("active", "credit", 20)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("fixed_date")
 def test_the_top_up_leaves_exactly_the_payment_to_spend(stand: Stand, advance_clock) -> None:
     def spend(amount: float) -> str:
-        key = hash_of(stand.sandbox.vault.read("customer-keys/acme")["data"][FIELD])
+        key = hash_of(stand.sandbox.vault.read("customer-keys/newco")["data"][FIELD])
         stand.sandbox.account.spend(key, amount)
         return key
 
     stand.write([], policy=CALM, more=blocks("toml")[0] + blocks("toml")[-1])
-    run_commands(stand, "Add a customer")
+    assert stand.call("customer", "add", "newco", "--plan", "pro").exit_code == 0
     first = spend(11.30)
-    stand.call("rotate", "acme")
+    stand.call("rotate", "newco")
     for _ in range(4):
         advance_clock(timedelta(days=20))
         stand.call("run", "--once")
     assert stand.issued()[first]["deleted"]
     spend(4.20)
 
-    report, _ = run_commands(stand, "Prepaid credit")
+    run_commands(stand, "Prepaid credit", "Prepaid credit")  # The repetition must add nothing.
 
-    (row,) = json.loads(report)["spending"]
-    assert row["spent"] == 4.20
-    section = part("docs/customers.md", "### Prepaid credit", "\n## ")
-    assert f'`"lifetime_spent": {row["lifetime_spent"]}`' in section
-    (acme,) = stand.document("customer", "list")["members"]
-    assert acme["can_spend"] == pytest.approx(20)
+    (newco,) = stand.document("customer", "list")["members"]
+    assert newco["can_spend"] == pytest.approx(20)
 
 
 def run_vault(script: str, binary: Path, address: str, token: str) -> str:

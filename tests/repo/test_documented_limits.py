@@ -62,9 +62,11 @@ CONSTANTS = {
     "keys in a file that `add` reads": "rotator.services.add.key_files._MAX_KEYS_IN_FILE",
     "`--push` or `--restart` command of `add`": "rotator.services.hook_analysis.command_limits._MAX_CHARS",
     "nested command substitutions in that command": "rotator.services.hook_analysis.command_limits._MAX_NESTING",
-    "connections to the status page and metrics": "rotator.web.server.MAX_CONNECTIONS",
+    "connections to the daemon's HTTP server": "rotator.web.server.MAX_CONNECTIONS",
     "duration of such a connection": "rotator.web.server.MAX_CONNECTION_SECONDS",
     "URL and headers of an HTTP request": "h11._connection.DEFAULT_MAX_INCOMPLETE_EVENT_SIZE",
+    "body of a request to the customer API": "rotator.web.api.routes.MAX_BODY_BYTES",
+    "requests to the customer API in progress": "rotator.web.api.app.MAX_REQUESTS",
 }
 
 

@@ -1,15 +1,17 @@
-"""The sign-up service examples work with only the Vault policy that rotator prints for them."""
+"""The guide for backends and its examples work, with the customer API and with the list in Vault."""
 
 import hashlib
 import hmac
 import json
 import os
 import re
+import socket
 import subprocess
 import sys
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from types import ModuleType
@@ -21,22 +23,48 @@ import pytest
 
 from rotator.core.target import AccessState
 from rotator.daemon.loop import Daemon
-from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.daemon.harness import running
 from tests.support.daemon.http_server import running as serving
 from tests.support.daemon.http_server import table
 from tests.support.docs.examples import EXAMPLES, example
-from tests.support.docs.shop import GROUP, PLANS, shop
+from tests.support.docs.guides import GuideShell, section_of
+from tests.support.docs.markdown import blocks
+from tests.support.docs.shop import API, GROUP, PLANS, SECRETS, connect, shop
+from tests.support.programs import path_with
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, FIELD, Stand, eventually
 
+CREDIT = "[group.plan.credit]\nprepaid = true\n"
 
-def sign_up_with_shop(shop: ModuleType, visitor: httpx.Client, name: str) -> str:
-    form = {"company": name, "plan": "pro", "limit": "400"}  # only `company` is a field of the form
-    assert visitor.post("/sign-up", data=form).status_code == 202
-    eventually(lambda: visitor.get("/").status_code == 200, "the key is there")
-    customer: str = shop.customers[visitor.cookies["session"]].id
-    return customer
+
+@contextmanager
+def open_shop(stand: Stand, hook: str = "") -> Iterator[tuple[ModuleType, httpx.Client]]:
+    """Start a daemon and the shop, and yield the shop's module and a visitor who has signed up."""
+    stand.environment |= SECRETS
+    with (
+        shop(OPENROUTER_URL=stand.sandbox.openrouter_url) as (module, address),
+        httpx.Client(base_url=address, timeout=120, follow_redirects=True) as visitor,
+    ):
+        hook = hook.replace("https://app.example.com", address)
+        group = GROUP.replace("limit = 7 }", 'limit = 7, limit_reset = "monthly" }')
+        stand.write([], daemon='watch = "1s"', more=API + group + PLANS + CREDIT + hook)
+        connect(module, serving(stand)[1])
+        sign_up_with_shop(visitor)
+        yield module, visitor
+
+
+def sign_up_with_shop(visitor: httpx.Client) -> None:
+    form = {"company": "<b>Acme</b>", "plan": "pro", "limit": "400"}  # The form has only `company`.
+    eventually(lambda: visitor.post("/sign-up", data=form).is_success, "the sign-up is accepted")
+    wait_for(visitor, "Your plan: ")
+
+
+def wait_for(visitor: httpx.Client, text: str) -> None:
+    eventually(lambda: text in visitor.get("/").text, text)
+
+
+def count_working_keys(stand: Stand) -> int:
+    return sum(not key["disabled"] for key in stand.issued().values())
 
 
 def run_script(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -62,15 +90,96 @@ def page() -> str:
 
 
 def sign_up_as_documented(admin: hvac.Client, name: str) -> str:
-    command = sample("curl").replace("acme", name).replace("$TOKEN", "$VAULT_TOKEN")
+    command = sample("X-Vault-Token").replace("acme", name).replace("$TOKEN", "$VAULT_TOKEN")
     result = subprocess.run(["sh", "-euc", command], check=True, capture_output=True)
     assert '"version":' in result.stdout.decode()
     eventually(partial(exists, admin, f"customer-keys/{name}"), "the key is there")
     return name
 
 
+def list_billing_events() -> list[tuple[str, str, str]]:
+    """Return the method, path and body of each row in the guide's table."""
+    table = section_of(page(), "3. Report each billing event")
+    return re.findall(r"^\|.+\| `([A-Z]+) ?(\S*)` \| `(.+)` \|$", table, re.MULTILINE)
+
+
 @pytest.mark.slow
-def test_a_customer_signs_up_and_has_a_key(
+@pytest.mark.usefixtures("fixed_date")
+def test_the_guide_leads_from_nothing_through_every_billing_event(stand: Stand) -> None:
+    home = stand.folder / "home"
+    home.mkdir()
+    stand.path = home / "config.toml"
+    stand.environment |= {
+        "HOME": str(home),
+        "OPENROUTER_MANAGEMENT_KEY": stand.sandbox.management_key,
+    }
+    shell = GuideShell(home, {"HOME": str(home), "PATH": path_with("curl")})
+    base_url = stand.sandbox.openrouter_url
+    init, create_token = sample("rotator init").replace("~", str(home)).splitlines()
+    result = stand.call(*init.split()[1:], "--base-url", base_url)
+    assert result.exit_code == 0, result.output
+    shell.run_block(create_token)
+    written = stand.path.read_text().replace("127.0.0.1:9464", "127.0.0.1:0")
+    assert base_url in written
+    stand.path.write_text(written + blocks("toml", "customer-signup")[0])
+    assert sample("rotator run") == "rotator run\n"
+    _, port = serving(stand)
+    requests = sample("Bearer").replace("9464", str(port))
+    definitions = "".join(requests.splitlines(keepends=True)[:2])
+
+    def send(method: str, path: str, body: str = "") -> dict[str, Any]:
+        data = f"--json '{body}'" if body else ""
+        return json.loads(shell.run_block(f'{definitions}api -X {method} "$url{path}" {data}'))
+
+    def settle(name: str) -> dict[str, Any]:
+        def read_settled() -> dict[str, Any] | None:
+            customer = send("GET", f"/{name}")
+            return None if customer["pending"] else customer
+
+        return eventually(read_settled, "the change is in effect")
+
+    eventually(lambda: "data" in send("GET", ""), "the daemon has read the list")
+    created, key = map(json.loads, re.split(r"(?<=\})(?=\{)", shell.run_block(requests)))
+    assert list(created) == list(json.loads(blocks("json", "customer-signup")[0]))
+    assert [hashlib.sha256(key["key"].encode()).hexdigest()] == list(stand.issued())
+    (document,) = re.findall(r"`(http://\S+openapi.json)`", page())
+    assert httpx.get(document.replace("9464", str(port))).json()["paths"]
+
+    outcomes = []
+    for method, path, body in list_billing_events():
+        if path.endswith("/refills"):
+            stand.sandbox.account.spend(settle("acme")["key_hash"], 30)
+        for _ in range(2 if path else 1):  # A redelivered event must change nothing.
+            response = send(method, path, body)
+            assert "error" not in response, (body, response)
+        customer = settle(response["id"])
+        scheduled = [name for name in ("next_plan", "ends_at") if customer[name]]
+        outcomes.append((customer["state"], customer["plan"], customer["limit_usd"], *scheduled))
+    assert outcomes == [
+        ("active", "pro", 50, "ends_at"),
+        ("active", "pro", 50),
+        ("active", "pro", 60),
+        ("active", "pro", 50),
+        ("suspended", "pro", 50),
+        ("active", "pro", 50),
+        ("active", "pro", 50, "next_plan"),
+        ("active", "pro", 50, "next_plan", "ends_at"),
+        ("ended", "pro", 50, "next_plan"),
+        ("active", "free", 2),
+        ("active", "credit", 50),
+        ("active", "credit", 80),
+    ]
+    assert stand.issued()[customer["key_hash"]]["limit_remaining"] == 50
+
+    assert send("POST", "", '{"id": "acme"}')["error"]["code"] == "customer_exists"
+    assert send("PATCH", "/acme", '{"plan": "pro"}')["error"]["code"] == "credit_would_be_lost"
+    ((method, path),) = re.findall(r"`(POST) (/acme/key/\w+)`", page())
+    send(method, path, json.dumps({"key_hash": customer["key_hash"]}))
+    eventually(partial(is_disabled, stand, customer["key_hash"]), "the reported key is revoked")
+
+
+@pytest.mark.slow
+def test_a_customer_signs_up_through_vault_and_has_a_key(
     stand: Stand, real_vault: VaultServer, vault_binary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
@@ -92,14 +201,9 @@ def test_a_customer_signs_up_and_has_a_key(
     policies = ["rotator-test-sign-up", "use-keys"]
     assert policies[0] in admin.sys.list_policies()["policies"], "named after the installation"
     both = admin.auth.token.create(policies=policies)["auth"]["client_token"]
-    with (
-        running(stand),
-        shop(VAULT_TOKEN=both) as (module, address),
-        httpx.Client(base_url=address, timeout=60) as visitor,
-    ):
+    with running(stand):
         eventually(lambda: exists(admin), "members can be added")
         ways: list[Callable[[str], str]] = [
-            partial(sign_up_with_shop, module, visitor),
             sign_up_with_script,
             partial(sign_up_as_documented, admin),
         ]
@@ -117,9 +221,10 @@ def test_a_customer_signs_up_and_has_a_key(
             eventually(partial(exists, admin, f"customer-keys/after-{name}"), "it was read")
             assert is_disabled(stand, key), f"{name} is still suspended"
         admin.secrets.kv.v2.update_metadata("customers", cas_required=True)
-        visitor.cookies.clear()
-        for sign_up in ways[:2]:
-            sign_up("later")
+        sign_up_with_script("later")
+    reader = hvac.Client(url=real_vault.address, token=both)
+    assert served(reader, "later") == served(admin, "later")
+    reader.adapter.close()
     monkeypatch.setenv("VAULT_TOKEN", real_vault.root_token)
     subprocess.run([EXAMPLES / "customers/export_keys.sh"], cwd=stand.folder, check=True)
     exported = dict(row.split(",") for row in (stand.folder / "keys.csv").read_text().split())
@@ -128,7 +233,7 @@ def test_a_customer_signs_up_and_has_a_key(
 
 
 @pytest.mark.slow
-def test_the_examples_report_problems_and_let_only_an_ended_customer_return(
+def test_the_script_reports_problems_and_lets_only_an_ended_customer_return(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     http = table(more='allowances = { env = "ALLOWANCES_TOKEN" }')
@@ -145,32 +250,18 @@ def test_the_examples_report_problems_and_let_only_an_ended_customer_return(
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
 
-    def working_keys() -> int:
-        return sum(not key["disabled"] for key in stand.issued().values())
+    sign_up_with_script("acme")
+    assert stand.call("customer", "set", "acme", "--plan", "pro").exit_code == 0
+    assert stand.call("customer", "end", "acme", "--yes").exit_code == 0
+    assert count_working_keys(stand) == 0
+    sign_up_with_script("acme")
+    assert count_working_keys(stand) == 1
+    (listed,) = stand.document("customer", "list")["members"]
+    assert listed["plan"] != "pro", "the plan of the cancelled subscription is not paid for"
 
-    with shop(**environment) as (module, address), httpx.Client(base_url=address) as visitor:
-        module.rotator.timeout = visitor.timeout = 60
-        customer = sign_up_with_shop(module, visitor, "Acme")
-        login = module.customers[visitor.cookies["session"]].login
-        (mapping,) = re.findall(r'"\$\((printf.*cut.*)\)"', (EXAMPLES / "sign_up.sh").read_text())
-        hashed = subprocess.check_output(["sh", "-c", mapping.replace("auth0|123", login)])
-        assert hashed.decode().strip() == customer
-
-        for returns in (partial(sign_up_with_shop, module, visitor), sign_up_with_script):
-            assert stand.call("customer", "set", customer, "--plan", "pro").exit_code == 0
-            assert stand.call("customer", "end", customer, "--yes").exit_code == 0
-            eventually(lambda: "account is closed" in visitor.get("/").text, "the shop knows", 30)
-            assert working_keys() == 0
-            returns(customer)
-            assert working_keys() == 1
-            (listed,) = stand.document("customer", "list")["members"]
-            assert listed["plan"] != "pro", "the plan of the cancelled subscription is not paid for"
-
-        assert stand.call("customer", "suspend", customer, "--yes").exit_code == 0
-        assert ": suspended: " in run_script(customer).stderr
-        visitor.post("/sign-up", data={"company": "Acme"})
-        eventually(lambda: "account is suspended" in visitor.get("/").text, "the shop knows")
-        assert working_keys() == 0
+    assert stand.call("customer", "suspend", "acme", "--yes").exit_code == 0
+    assert ": suspended: " in run_script("acme").stderr
+    assert count_working_keys(stand) == 0
 
     assert "plan must be one of free, pro" in run_script("beta", "Pro").stderr
     assert run_script("beta", "pro").returncode == 0
@@ -187,38 +278,36 @@ def test_the_examples_report_problems_and_let_only_an_ended_customer_return(
 
 
 @pytest.mark.slow
-def test_the_shop_takes_a_customer_through_thresholds_a_new_key_and_an_upgrade(stand, real_vault):
-    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
-    mount = uuid.uuid4().hex
-    admin.sys.enable_secrets_engine("kv", path=mount, options={"version": "2"})
-    group = (GROUP + PLANS).replace('"secret/', f'"{mount}/').replace('"standard"', '"on-request"')
-    stand.environment |= {
-        "STAND_VAULT_TOKEN": real_vault.root_token,
-        "ALLOWANCES_TOKEN": "made-up",
-        "HOOK_SECRET": "shared",
-    }
-    stand.write([], more=group, vault=real_vault.address)
-    reading = f'path "{mount}/data/customer-keys/+" {{ capabilities = ["read"] }}'
-    policy = stand.call("vault-policy", "--sign-up", "customers").stdout + reading
-    admin.sys.create_or_update_policy(mount, policy)
-    token = admin.auth.token.create(policies=[mount])["auth"]["client_token"]
-    environment = {"ALLOWANCES_TOKEN": "made-up", "HOOK_SECRET": "shared", "ROTATOR_URL": ""}
-    with (
-        shop(VAULT_ADDR=real_vault.address, VAULT_TOKEN=token, **environment) as (module, address),
-        httpx.Client(base_url=address, timeout=60, follow_redirects=True) as visitor,
-    ):
-        (hook,) = re.findall(r"^```toml\n(\[\[hook\]\][^`]*)^```$", page(), re.MULTILINE)
-        hook = hook.replace("https://app.example.com", address)
-        hook = re.sub(r"\{ file = .* \}", '{ env = "HOOK_SECRET" }', hook)
-        http = table(more='allowances = { env = "ALLOWANCES_TOKEN" }')
-        stand.write([], daemon='watch = "1s"', more=http + group + hook, vault=real_vault.address)
-        stand.path.write_text(stand.path.read_text().replace("secret/rotator", f"{mount}/rotator"))
-        _, port = serving(stand)
-        module.rotator.base_url = f"http://127.0.0.1:{port}"
-        module.rotator.timeout = 60
-        module.vault.base_url = f"{real_vault.address}/v1/{mount}"
-        eventually(lambda: has_list(admin, mount), "customers can be added")
-        sign_up_with_shop(module, visitor, "Acme")
+@pytest.mark.usefixtures("fixed_date")
+def test_the_shop_lets_only_an_ended_customer_return(embedded):
+    with open_shop(embedded) as (module, visitor):
+        customer = module.customers[visitor.cookies["session"]]
+        (mapping,) = re.findall(r'"\$\((printf.*cut.*)\)"', (EXAMPLES / "sign_up.sh").read_text())
+        hashed = subprocess.check_output(["sh", "-c", mapping.replace("auth0|123", customer.login)])
+        assert hashed.decode().strip() == customer.id, "both examples give a login the same id"
+
+        for path, kept in (("/upgrade", "Your plan: free."), ("/buy", "Left: $10.00")):
+            visitor.post(path, data={"payment": "first"})
+            assert embedded.call("customer", "end", customer.id, "--yes").exit_code == 0
+            wait_for(visitor, "account is closed")
+            assert count_working_keys(embedded) == 0
+            sign_up_with_shop(visitor)
+            wait_for(visitor, kept)
+            eventually(lambda: embedded.sandbox.account.works(customer.key_hash), "the key works")
+
+        assert embedded.call("customer", "suspend", customer.id, "--yes").exit_code == 0
+        visitor.post("/sign-up", data={"company": "Acme"})
+        wait_for(visitor, "account is suspended")
+        assert "account is suspended" in visitor.post("/ask", data={"question": "Why?"}).text
+        assert count_working_keys(embedded) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("fixed_date")
+def test_the_shop_takes_a_customer_through_thresholds_a_new_key_and_an_upgrade(stand):
+    (hook,) = (block for block in blocks("toml", "customer-signup") if "[[hook]]" in block)
+    hook = re.sub(r"\{ file = .* \}", '{ env = "HOOK_SECRET" }', hook)
+    with open_shop(stand, hook) as (module, visitor):
         (customer,) = module.customers.values()
         first = customer.key_hash
 
@@ -227,10 +316,10 @@ def test_the_shop_takes_a_customer_through_thresholds_a_new_key_and_an_upgrade(s
             (1, '"message">Your plan is used up'),
         ):
             stand.sandbox.account.spend(first, amount)
-            eventually(lambda text=warning: text in visitor.get("/").text, warning)
+            wait_for(visitor, warning)
 
         for _ in range(2):  # a double click
-            visitor.post("/new-key", data={"key": first})
+            assert visitor.post("/new-key", data={"key": first}).is_success
         eventually(lambda: first not in visitor.get("/").text, "the page has the new key")
         eventually(partial(is_disabled, stand, first), "the old key is revoked")
         assert stand.issued().keys() == {first, customer.key_hash}
@@ -239,11 +328,25 @@ def test_the_shop_takes_a_customer_through_thresholds_a_new_key_and_an_upgrade(s
         visitor.post("/upgrade")
         eventually(lambda: stand.issued()[customer.key_hash]["limit"] > 0, "the upgrade applies")
         assert len(customer.inbox) == 2
-    admin.adapter.close()
 
 
-def has_list(admin, mount):
-    return admin.read(f"{mount}/metadata/customers") is not None
+@pytest.mark.slow
+@pytest.mark.usefixtures("fixed_date")
+def test_the_shop_sells_credit_and_packs_and_cancels_a_subscription(embedded):
+    with open_shop(embedded) as (module, visitor):
+        (customer,) = module.customers.values()
+        (payment,) = re.findall(r'name="payment" value="(\w+)"', visitor.get("/").text)
+        for payment_id in (payment, payment, "second"):  # a double click, and another purchase
+            assert visitor.post("/buy", data={"payment": payment_id}).is_success
+        wait_for(visitor, "Left: $20.00")
+        assert "spend your credit first" in visitor.post("/upgrade").text
+
+        embedded.sandbox.account.spend(customer.key_hash, 20)
+        assert "Your plan: pro." in visitor.post("/upgrade").text
+        visitor.post("/buy", data={"payment": "pack"})
+        wait_for(visitor, "Left: $40.00")
+        assert "-01, then free." in visitor.post("/cancel").text
+        assert "Your plan: pro." in visitor.post("/upgrade").text
 
 
 def test_the_shop_checks_a_threshold_s_signature_and_ignores_a_repeated_id():
@@ -254,8 +357,7 @@ def test_the_shop_checks_a_threshold_s_signature_and_ignores_a_repeated_id():
         headers = {"X-Rotator-Signature": signature}
         return httpx.post(f"{address}/rotator", content=body, headers=headers).status_code
 
-    unused = {"VAULT_ADDR": "http://127.0.0.1:9", "VAULT_TOKEN": "unused"}
-    with shop(HOOK_SECRET="shared", **unused) as (module, address):
+    with shop() as (module, address):
         customer = module.customers["session"] = module.Customer("Acme")
         assert [post("a", b"forged"), len(customer.inbox)] == [401, 0]
         assert [post("a", b"shared"), post("a", b"shared"), len(customer.inbox)] == [204, 204, 1]
@@ -274,47 +376,35 @@ def test_the_script_explains_a_write_that_vault_rejects(
 
 
 @pytest.mark.slow
-def test_the_shop_serves_other_pages_while_vault_and_rotator_are_unresponsive(stand: Stand) -> None:
-    stand.write([], policy=CALM, more=GROUP + PLANS)
-    stand.call("run", "--once")
+def test_the_shop_serves_other_pages_while_rotator_is_unresponsive(embedded: Stand) -> None:
     with (
-        shop(
-            VAULT_ADDR=stand.sandbox.vault_url,
-            VAULT_TOKEN=stand.sandbox.vault_token,
-            OPENROUTER_URL=stand.sandbox.openrouter_url,
-        ) as (module, address),
-        httpx.Client(base_url=address, timeout=60) as acme,
-        httpx.Client(base_url=address, timeout=600) as others,
+        open_shop(embedded) as (module, acme),
+        httpx.Client(base_url=acme.base_url, timeout=600) as others,
         ThreadPoolExecutor(45) as visitors,
+        socket.create_server(("127.0.0.1", 0)) as silent,
     ):
-        assert acme.post("/sign-up", data={"company": "<b>Acme</b>"}).status_code == 202
-        waiting = acme.get("/")
-        assert waiting.status_code == 202, "rotator is stopped"
-        assert "being prepared" in waiting.text
-        stand.call("run", "--once")
-        assert acme.get("/").status_code == 200
-
-        # From here on, Vault does not respond. rotator's address has not responded all along.
-        silence = Fault(kind=FaultKind.LATENCY, api="vault", path="*", count=None, seconds=600)
-        fault = stand.sandbox.faults.add(silence)
-        ask_response = acme.post("/ask", data={"question": "<i>Why?</i>"})
-        assert "This is the sandbox." in ask_response.text, "the key from before still works"
-        assert "&lt;i&gt;Why?" in ask_response.text
-        assert "&lt;b&gt;Acme" in ask_response.text
-        response = acme.post("/upgrade")
-        assert (response.status_code, "try again" in response.text) == (503, True)
-
-        module.vault.timeout = None  # so that the sign-ups wait until Vault responds again
-        before = stand.sandbox.faults.hits(fault)
+        module.rotator.base_url = module.rotator.base_url.copy_with(port=silent.getsockname()[1])
+        module.READ_TIMEOUT = 0.05
+        module.WRITE_TIMEOUT = None  # so that the sign-ups wait until their connections are closed
         sign_ups = [
             visitors.submit(others.post, "/sign-up", data={"company": "x"}) for _ in range(45)
         ]
-        eventually(lambda: stand.sandbox.faults.hits(fault) == before + 45, "all of them wait")
-        assert "Sign up" in httpx.get(address, timeout=60).text
-        assert "Acme" in acme.get("/").text
-        assert not any(future.done() for future in sign_ups)
-        stand.sandbox.faults.clear()
-        assert {future.result().status_code for future in sign_ups} == {202}
+        silent.settimeout(120)
+        with ExitStack() as connections:
+            for _ in sign_ups:
+                connections.enter_context(silent.accept()[0])
+            assert "Sign up" in others.get("/").text
+            answer = acme.post("/ask", data={"question": "<i>Why?</i>"}).text
+            assert "This is the sandbox." in answer, "the key from before still works"
+            assert "&lt;i&gt;Why?" in answer
+            assert "&lt;b&gt;Acme" in answer
+            assert not any(future.done() for future in sign_ups)
+        responses = [future.result() for future in sign_ups]
+        assert {(one.status_code, "try again" in one.text) for one in responses} == {(503, True)}
+
+        module.customers["new"] = module.Customer("Beta")
+        waiting = others.get("/", headers={"Cookie": "session=new"})
+        assert (waiting.status_code, "being prepared" in waiting.text) == (202, True)
 
 
 def test_a_request_before_the_key_exists_raises_being_prepared(stand: Stand) -> None:

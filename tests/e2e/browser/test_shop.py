@@ -7,8 +7,8 @@ from playwright.sync_api import Browser, expect
 
 from rotator.adapters.clock import SystemClock
 from tests.e2e.browser.visits import visiting
-from tests.support.daemon.http_server import ended, running, table
-from tests.support.docs.shop import GROUP, PLANS, shop
+from tests.support.daemon.http_server import ended, running
+from tests.support.docs.shop import API, GROUP, PLANS, SECRETS, connect, shop
 from tests.support.stand import CALM, Stand, eventually
 
 
@@ -20,26 +20,19 @@ def test_a_customer_signs_up_sends_a_prompt_upgrades_and_cancels(
         [],
         policy=CALM,
         daemon='resync = "1h"\nwatch = "1s"',
-        more=table(more='allowances = { env = "ALLOWANCES_TOKEN" }') + GROUP + PLANS,
+        more=API + GROUP + PLANS,
     )
-    stand.environment["ALLOWANCES_TOKEN"] = "made-up"
-    stand.call("run", "--once")
+    stand.environment |= SECRETS
+    daemon, port = running(stand)
 
     with (
-        shop(
-            VAULT_ADDR=stand.sandbox.vault_url,
-            VAULT_TOKEN=stand.sandbox.vault_token,
-            OPENROUTER_URL=stand.sandbox.openrouter_url,
-            ALLOWANCES_TOKEN="made-up",
-        ) as (module, address),
+        shop(OPENROUTER_URL=stand.sandbox.openrouter_url) as (module, address),
         visiting(browser, address) as visit,
     ):
+        connect(module, port)
         page = visit.page
         page.get_by_label("Your company").fill("<s>Acme</s> & Sons")
         page.get_by_role("button", name="Sign up").click()
-        expect(page.get_by_text("Your key is being prepared")).to_be_visible()
-        daemon, port = running(stand)
-        module.rotator.base_url = f"http://127.0.0.1:{port}"
 
         page.get_by_label("Your question").wait_for(timeout=120_000)  # the page reloads by itself
         assert page.locator("h1").inner_text() == "<s>Acme</s> & Sons"

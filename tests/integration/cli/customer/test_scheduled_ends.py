@@ -73,8 +73,8 @@ def test_a_long_list_starts_with_the_changed_customers_and_a_dry_run_names_all(s
 
 
 def test_the_write_on_the_sign_up_page_turns_a_trial_into_a_paid_plan(stand, day, advance_clock):
-    section = part("docs/customer-signup.md", "## 3. Add a customer", "\n## ")
+    section = part("docs/customer-signup.md", "## Write the customer list in Vault", "\n## ")
     write = re.search(r"trial[^`]*`(\{.+?\})`", section)
-    patch(stand, zeta=json.loads(write[1])["acme"])
+    patch(stand, zeta=json.loads(write[1]))
     assert has_access_after_the_trial(stand, advance_clock)
     assert key_of(stand, "zeta")["limit"] == 50
