@@ -363,3 +363,52 @@ def test_units_load_the_credential_of_an_urgent_destination(config: Path, tmp_pa
     config.write_text(config.read_text().replace("[notify]", urgent))
     result = generate(config, "systemd", "--executable", tmp_path / "program")
     assert "LoadCredentialEncrypted=pager" in result.stdout
+
+
+CUSTOMER_API = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/customer-keys/{member}"
+max_limit = 100
+
+[http.api]
+token = { env = "API_TOKEN" }
+groups = ["customers"]
+"""
+
+
+@pytest.mark.parametrize(
+    ("platform", "path"),
+    [
+        ("container", "/etc/rotator/http-api-token"),
+        ("kubernetes", "/run/secrets/rotator/http-api-token"),
+    ],
+)
+def test_the_customer_api_leaves_loopback_only_if_the_configuration_allows_it(
+    config: Path, platform: str, path: str
+) -> None:
+    config.write_text(config.read_text() + CUSTOMER_API)
+    refused = generate(config, "service-config", "--for", platform)
+    assert (refused.exit_code, refused.stdout) == (2, "")
+    message = " ".join(refused.stderr.split())
+    assert "because a container listens on all its addresses" in message
+    assert f"set insecure = true in that table; see `rotator docs install-{platform}`" in message
+
+    config.write_text(config.read_text() + "insecure = true\n")
+    result = generate(config, "service-config", "--for", platform)
+    assert tomllib.loads(result.stdout)["http"]["api"]["token"] == {"file": path}
+    assert f"provide http.api.token as file {path}" in result.stderr
+
+
+@pytest.mark.usefixtures("visible")
+@pytest.mark.parametrize("what", ["systemd", "wrapper"])
+def test_under_systemd_the_customer_api_stays_on_loopback_and_its_token_is_a_credential(
+    config: Path, tmp_path: Path, what: str
+) -> None:
+    config.write_text(config.read_text() + CUSTOMER_API)
+    config.write_text(generate(config, "service-config").stdout)
+    api = {"token": {"credential": "rotator.http-api-token"}, "groups": ["customers"]}
+    assert tomllib.loads(config.read_text())["http"] == {"api": api}
+    result = generate(config, what, "--executable", tmp_path / "program")
+    assert "LoadCredentialEncrypted=rotator.http-api-token" in result.stdout
