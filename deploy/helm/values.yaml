@@ -80,15 +80,18 @@ serviceAccount:
 enabled: true
 global: {}
 
-# The namespaces of backends that read /allowances. If set, the chart creates the Service
-# RELEASE-allowances. Their pods then also reach the metrics, and the status page if it is enabled.
+# The namespaces of backends that call the customer API or read /allowances. If set, the chart creates
+# the Service RELEASE-allowances. Their pods then also reach the metrics, and the status page if it is
+# enabled. The API is off unless `config` has [http.api], whose token belongs in `secret`.
 backendNamespaces: []
 
 # Restricts egress to DNS, port 443 of public addresses, Vault and the ports below, and ingress to the
 # namespaces below and backendNamespaces.
 networkPolicy:
+  # The customer API requires the policy.
   enabled: true
-  # The namespaces that may reach the metrics and the status page on port 9464.
+  # The namespaces that may reach the metrics and the status page on port 9464. The customer API shares
+  # that port, so only its token keeps them out of the API.
   namespaces: [monitoring]
   # Additional egress ports: Vault's, and those of your proxy and mail server if rotator uses them.
   ports: [8200]

@@ -21,6 +21,19 @@ from tests.support.stand import FIELD, eventually
 VAULT_URL = f"https://{ADDRESS}:8200"
 OPENROUTER_URL = f"https://{ADDRESS}:8443/api/v1"
 
+CUSTOMER_GROUP = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/customer-keys/{member}"
+policy = "on-request"
+max_limit = 100
+
+[group.key]
+limit = 5
+"""
+"""A group that `[http.api]` can name."""
+
 _VAULT_LISTENER = f"""\
 listener "tcp" {{
   address = "{ADDRESS}:8200"

@@ -153,3 +153,13 @@ volumes:
 {{- $default := ternary "80" "443" (hasPrefix "http:" $origin) }}
 {{- toJson (dict "host" $host "cidr" $cidr "port" (trimPrefix ":" $port | default $default | atoi)) }}
 {{- end }}
+
+{{- /* What the configuration says about [http.api], as JSON. Older versions of Helm cannot parse TOML, so this
+empties the strings, drops the comments, and searches from each start of `http` to the next table header. */}}
+{{- define "rotator.api" -}}
+{{- $bare := regexReplaceAll `(")(?:[^"\\\n]|\\.)*"|(')[^'\n]*'|#.*` .Values.config "${1}${2}" }}
+{{- $http := regexFindAll `(?m)^[ \t]*(\[[ \t]*http\b|http[ \t]*[.=]).*(\n[ \t]*([^\[ \t\n].*)?$)*` $bare -1 | join "\n" }}
+{{- $enabled := and (regexMatch `\bapi[ \t]*[.=\]]` $http) (regexMatch `\btoken[ \t]*[.=\]]` $http) }}
+{{- $insecure := regexMatch `\binsecure[ \t]*=[ \t]*true\b` $http }}
+{{- toJson (dict "enabled" $enabled "insecure" $insecure "hasLiteralToken" (regexMatch `\btoken[ \t]*=[ \t]*["']` $http)) }}
+{{- end }}

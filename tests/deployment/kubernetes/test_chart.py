@@ -17,6 +17,7 @@ import yaml
 from rotator.config import load
 from rotator.sandbox.server import Sandbox
 from tests.deployment.commands import run_program
+from tests.deployment.site import CUSTOMER_GROUP
 from tests.support.docs.guides import blocks, prepend_to_path, run_quickstart
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
@@ -375,3 +376,85 @@ def test_the_prometheus_rule_contains_the_rules_that_promtool_tests(helm: Helm) 
     documents = rendered(helm, *VARIANTS["operator"], f"prometheusRule.runbook={address}")
     text = json.dumps(only_manifest(documents, "PrometheusRule")["spec"])
     assert text == json.dumps(rules).replace('"docs/runbook.md', f'"{address}docs/runbook.md')
+
+
+# --- the customer API ----------------------------------------------------------------------------
+
+LISTEN = 'listen = "0.0.0.0:9464"'
+TOKEN = 'token = { file = "/run/secrets/rotator/http-api-token" }'
+API_SETTINGS = (TOKEN, 'groups = ["customers"]', "insecure = true")
+API_TABLE = "\n".join((f"[http]\n{LISTEN}\n\n[http.api]", *API_SETTINGS))
+API_FORMS = {
+    "table": API_TABLE,
+    "indented, with CRLF": textwrap.indent(API_TABLE, "  ").replace("\n", "\r\n"),
+    "inline table": f"[http]\n{LISTEN}\n\n# [x]\napi = {{ {', '.join(API_SETTINGS)} }}",
+    "dotted keys": "\napi.".join((f"[http]\n{LISTEN}", *API_SETTINGS)),
+}
+
+
+@pytest.fixture
+def with_http(config: Path, tmp_path: Path) -> Callable[[str], Path]:
+    """A function that writes the guide's configuration with a group and another `[http]` table."""
+
+    def write(table: str) -> Path:
+        text = config.read_text(encoding="utf-8").replace(f"[http]\n{LISTEN}", "")
+        file = tmp_path / "api.toml"
+        file.write_text(f"{text}\n{table}\n{CUSTOMER_GROUP}", encoding="utf-8")
+        return file
+
+    return write
+
+
+@pytest.mark.parametrize("form", API_FORMS)
+def test_the_customer_api_reads_its_token_from_the_secret(helm, with_http, tmp_path, form) -> None:
+    file = with_http(API_FORMS[form])
+    output = helm("template", "secret=mine", "backendNamespaces={shop}", file=file).stdout
+    documents = list(filter(None, yaml.safe_load_all(output)))
+    mounted = tmp_path / "mounted.toml"
+    mounted.write_text(only_manifest(documents, "ConfigMap")["data"]["config.toml"])
+    http = load(mounted).http
+    (container,) = pod_template(documents)["spec"]["containers"]
+    mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
+    assert http.api.token.file.parent == Path(mounts["secret"])
+    service = only_manifest(documents, "Service")["spec"]
+    assert (service.get("type"), service["ports"][0]["port"]) == (None, http.listen.port)
+
+
+@pytest.mark.parametrize("form", API_FORMS)
+@pytest.mark.parametrize(
+    ("settings", "change", "advice"),
+    [
+        (VARIANTS["job"], ("", ""), "remove schedule or [http.api]"),
+        (VARIANTS["without a policy"], ("", ""), "set networkPolicy.enabled=true"),
+        ((), ("= true", "= false  # insecure = true"), "set insecure = true in that table"),
+        ((), (TOKEN, 'token = "s3cr3t"'), "put the token into a Secret"),
+    ],
+)
+def test_a_customer_api_that_cannot_work_or_is_exposed_is_refused(
+    helm, with_http, *, form, settings, change, advice
+) -> None:
+    file = with_http(API_FORMS[form].replace(*change))
+    result = helm("template", *settings, file=file, check=False)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert advice in result.stderr
+    assert "s3cr3t" not in result.stderr
+
+
+def test_only_the_http_table_can_allow_the_customer_api_s_unencrypted_keys(helm, with_http) -> None:
+    file = with_http(API_TABLE.replace("insecure = true", ""))
+    file.write_text(file.read_text().replace("[vault]", "[vault]\ninsecure = true"))
+    assert "set insecure = true" in helm("template", file=file, check=False).stderr
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        f"# [http.api]\n# {TOKEN}",
+        'allowances = { file = "/run/secrets/api.d/token.txt" }',
+        '[policy.api]\nevery = "7d"\n[policy.token]\nevery = "7d"',
+    ],
+)
+def test_a_configuration_that_only_mentions_an_api_needs_no_policy(helm, with_http, lines) -> None:
+    file = with_http(f"[http]\n{LISTEN}\n{lines}")
+    assert load(file).http.api is None
+    assert helm("template", *VARIANTS["without a policy"], file=file).returncode == 0

@@ -1,6 +1,7 @@
 """The Kubernetes guide, followed verbatim on a real cluster, and the resulting pod."""
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -9,11 +10,13 @@ import pytest
 
 from tests.deployment.kubernetes.cluster import Cluster
 from tests.deployment.kubernetes.installation import (
+    GUIDE,
     NAMESPACE,
     ClusterInstallation,
     prepare_installation,
 )
-from tests.support.docs.guides import blocks
+from tests.deployment.site import CUSTOMER_GROUP
+from tests.support.docs.guides import block_with, blocks, section_of
 from tests.support.paths import ROOT
 
 
@@ -107,6 +110,20 @@ def test_the_pod_runs_without_privileges_on_a_read_only_file_system(
     assert root.split()[3].startswith("ro,")
 
 
+def enable_customer_api(installed: ClusterInstallation) -> str:
+    """Upgrade the release as the guide's section on the API says, and return helm's output."""
+    guide = (ROOT / "docs" / GUIDE).read_text(encoding="utf-8")
+    section = section_of(guide, "Enable the customer API")
+    *settings, options = re.findall(r"`(\w+ = .+?|--set .+?)`", section)
+    table = "\n".join(("[http.api]", 'groups = ["customers"]', *settings))
+    installed.site.edit("cluster.toml", "[http]", f"{CUSTOMER_GROUP}\n{table}\n\n[http]")
+    shell = installed.site.shell
+    shell.run_block("rotator --config cluster.toml vault-policy | vault policy write rotator -")
+    return shell.run_block(
+        block_with(GUIDE, "helm upgrade").replace("--atomic", f"--atomic {options}")
+    )
+
+
 @pytest.mark.full
 def test_the_rest_of_the_guide_revokes_a_key_changes_the_configuration_and_uninstalls(
     installed: ClusterInstallation,
@@ -128,6 +145,14 @@ def test_the_rest_of_the_guide_revokes_a_key_changes_the_configuration_and_unins
     site.edit("cluster.toml", 'every = "30d"', 'every = "31d"')
     installed.follow_guide(until="helm upgrade")
     assert set(installed.pods()) - before
+
+    before = set(installed.pods())
+    assert "shop reach the customer API at" in enable_customer_api(installed)
+    (pod,) = (pod for name, pod in installed.pods().items() if name not in before)
+    # The node has no kube-proxy, so the request goes to the pod instead of the Service.
+    url = f"http://{pod['status']['podIP']}:9464/v1/groups/customers/customers"
+    request = f'curl -fsS --retry 5 --oauth2-bearer "$(cat http-api-token)" {url}'
+    assert '"has_more"' in site.shell.run_block(request)
 
     installed.follow_guide(until="vault kv metadata delete")
     assert list(installed.remaining) == []
