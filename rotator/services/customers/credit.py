@@ -17,6 +17,11 @@ from rotator.wiring import Runtime
 lazy from rotator.engine.customers.requests import write_requests
 lazy from rotator.services.customers.listing import observe_customers
 
+_CHANGE_PLAN_FIRST = (
+    ". `rotator customer list` shows the schedule. Assign the plan with `rotator customer set` "
+    "first, which cancels that schedule, and discards a pack if the period changes"
+)
+
 
 def save_payment(
     runtime: Runtime,
@@ -48,7 +53,8 @@ def save_payment(
     )
     [(_, result)] = write_requests(context, group, [request], sync)
     if isinstance(result, RefusalError):
-        raise invalid_settings_error({name: result.message})
+        hint = _CHANGE_PLAN_FIRST if result.code == "credit_would_be_lost" else ""
+        raise invalid_settings_error({name: result.message + hint})
     sync()
     return result.is_repeated
 

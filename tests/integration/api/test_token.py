@@ -1,5 +1,6 @@
 """What the API's token cannot do, and how the API refuses odd requests."""
 
+import json
 import logging
 import socket
 
@@ -202,3 +203,16 @@ def test_the_daemon_has_the_routes_only_if_they_are_configured(stand, api_table,
     process, port = running(stand)
     assert http_get(port, "/v1/openapi.json")[0] == status
     assert ended(process)[0] == 0
+
+
+def test_the_check_tests_a_token_in_vault(stand):
+    reference = '{ vault = "secret/tokens#api" }'
+    stand.write([], more=SHOP + API.replace('{ env = "API_TOKEN" }', reference))
+    for fields, is_ok in (
+        ({"other": TOKEN}, False),
+        ({"api": "short"}, False),
+        ({"api": TOKEN}, True),
+    ):
+        stand.sandbox.vault.write("tokens", fields)
+        checks = json.loads(stand.call("check", "--json").stdout)["checks"]
+        assert [check["ok"] for check in checks if check["name"] == "http.api.token"] == [is_ok]

@@ -135,7 +135,8 @@ def test_a_missing_login_is_refused_before_the_prompt_and_the_advice_ends_it(
 
 def test_problems_that_do_not_stop_a_run_are_warnings(embedded, machine) -> None:
     hook = '[[hook]]\non = "published"\ncall = ["restart-app"]\n'
-    embedded.write(more=f'[notify]\nto = [{{ env = "SLACK_URL" }}]\n{hook}')
+    api = '[http.api]\ntoken = { env = "SLACK_URL" }\ngroups = []\n'
+    embedded.write(more=f'[notify]\nto = [{{ env = "SLACK_URL" }}]\n{hook}{api}')
     machine.write("bin/restart-app", "").chmod(0o755)  # only in the shell's PATH
     machine.write("proc/80/comm", "sshd\n")
     machine.program = Program((f"{machine.home}/.cache/uv/rotator",))
@@ -146,6 +147,7 @@ def test_problems_that_do_not_stop_a_run_are_warnings(embedded, machine) -> None
     assert "rotator notify add" not in output
     assert "no cron daemon is running" in output
     assert "is in a cache" in output
+    assert "a schedule does not serve [http.api]" in output
     assert b"run --once" in machine.crontab
 
 
