@@ -3,10 +3,11 @@
 from datetime import datetime
 from math import inf
 
-from rotator.core.customers.credit import compute_unspent_credit, has_balance
+from rotator.core.customers.credit import compute_pack, compute_unspent_credit, has_balance
 from rotator.core.customers.group import Group
 from rotator.core.customers.receipts import Payment
 from rotator.core.customers.requests import RefusalError
+from rotator.core.customers.scheduled_settings import upcoming_changes
 from rotator.core.customers.settings import Customer, LimitIncrease
 from rotator.core.keys.model import get_limit_period_end
 
@@ -20,14 +21,14 @@ def compute_payment(
         RefusalError: the payment does not suit the customer's settings or credit.
     """
     until = get_limit_period_end(group.resolve_period(customer), now)
-    _validate_terms(group, customer, payment, until)
+    _validate_terms(group, customer, payment, until, now)
     regular = group.regular_limit(customer)
     if spent is None and not (payment.kind == "credit" and regular > 0):
         raise RefusalError("needs_operator", "a part of the customer's spending is unknown")
     spent = spent or 0.0
     amount = round(payment.amount or 0.0, 6)
     increase = group.effective_increase(customer)
-    limit = increase.limit if increase else regular
+    limit = group.active_limit(customer)
     if payment.kind == "credit":
         limit = max(limit, spent)  # The spending on an earlier plan may exceed the limit.
     elif payment.kind == "refund":
@@ -42,12 +43,12 @@ def compute_payment(
     limit = float(round(limit + amount, 6))
     if until is None:
         return limit
-    pack = round((increase.pack if increase else 0.0) + amount, 6)
+    pack = round(compute_pack(group, customer) + amount, 6)
     return LimitIncrease(limit, until, pack=pack) if limit > regular else None
 
 
 def _validate_terms(
-    group: Group, customer: Customer, payment: Payment, until: datetime | None
+    group: Group, customer: Customer, payment: Payment, until: datetime | None, now: datetime
 ) -> None:
     """Raise `RefusalError` unless the customer would get what the payment promises."""
     is_prepaid = has_balance(group, customer) and (group.is_prepaid(customer) or not group.plans)
@@ -60,6 +61,7 @@ def _validate_terms(
         verb = "needs" if is_prepaid else "takes no"
         raise RefusalError("plan_mismatch", f"the plan is {kind}, so a refill {verb} amount_usd")
     increase = group.effective_increase(customer)
-    if "limit" in customer.schedules or (increase and increase.until != until):
+    scheduled = {setting for _, setting, _ in upcoming_changes(customer.schedules, now)}
+    if "limit" in scheduled or (increase and increase.until != until):
         message = "an operator has scheduled or increased the limit, which would absorb the payment"
         raise RefusalError("needs_operator", message)

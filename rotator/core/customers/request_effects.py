@@ -4,6 +4,7 @@ The request is evaluated by the sync itself, so that it is valid exactly if the 
 """
 
 from collections.abc import Mapping
+from contextlib import suppress
 from copy import replace
 from datetime import datetime
 from typing import Any
@@ -26,13 +27,17 @@ from rotator.core.customers.receipts import (
 )
 from rotator.core.customers.requests import CustomerRequest, RefusalError, build_settings
 from rotator.core.customers.roster import Roster, SyncResult
+from rotator.core.customers.scheduled_settings import evaluate_schedule, replace_current_value
 from rotator.core.customers.settings import (
     Customer,
+    InvalidSettingError,
     LimitIncrease,
     merge_settings,
     try_parse_settings,
 )
-from rotator.core.customers.sync import sync_roster
+from rotator.core.customers.sync import get_limit_settings, sync_roster
+from rotator.core.formatting import format_exact_money
+from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import NEVER_RESETS, STOPPED_STATES, AccessState
 from rotator.structs import Frozen
 
@@ -75,24 +80,39 @@ class RequestEvaluation(Frozen):
         old = old or Customer(AccessState.ACTIVE, now)
         settings = build_settings(group, old, request.fields, now)
         records, new = self._write_settings(self.records.entry, settings)
-        is_lost = compute_discarded_credit(group, name, old, new, request.snapshot, now) > 0
-        is_lost |= self._drops_waiting_balance(old, records.entry)
+        lost = compute_discarded_credit(group, name, old, new, request.snapshot, now)
+        lost += self._find_dropped_balance(old, records.entry)
         if payment is not None:
-            spent = compute_spent(group, new, request.snapshot)
+            spent = self._get_current_spending(new)
             limit = compute_payment(group, new, payment, spent, now)
             if isinstance(limit, float):
-                is_lost |= (
-                    payment.kind == "refill" and compute_unspent_credit(group, new, spent) > 0
-                )
+                lost += compute_unspent_credit(group, new, spent) if payment.kind == "refill" else 0
                 records, new = self._write_balance(records.entry, payment, limit)
             else:
-                records, new = self._write_increase(payment, limit)
-            if payment.amount and payment.kind != "refund":
-                is_lost |= find_early_credit_end(group, name, new, now) < NEVER
-        if is_lost and not (request.discards_credit or request.is_new):
-            message = "this would erase unspent paid credit, now or at a scheduled change of plan"
-            raise RefusalError("credit_would_be_lost", message)
+                records, new = self._write_increase(new, payment, limit)
+            if payment.kind != "refund" and find_early_credit_end(group, name, new, now) < NEVER:
+                lost += payment.amount or 0.0
+        if lost and not (request.discards_credit or request.is_new):
+            raise RefusalError(
+                "credit_would_be_lost",
+                f"this would erase {format_exact_money(lost)} of unspent paid credit, now or at a "
+                "scheduled change of plan",
+            )
         return records, new
+
+    def _get_current_spending(self, customer: Customer) -> float | None:
+        snapshot = self.request.snapshot
+        period_start = get_limit_period_start(self.group.resolve_period(customer), self.now)
+        if snapshot is not None and snapshot.earliest_now < period_start:
+            raise RefusalError("unavailable", "the limit has just been reset: repeat the request")
+        return compute_spent(self.group, customer, snapshot)
+
+    def _has_prepaid_step(self, plan: Any) -> bool:
+        """Return whether a raw `plan` setting is prepaid now or later. A past balance is gone."""
+        with suppress(InvalidSettingError):
+            current = evaluate_schedule("plan", str(plan), self.now)
+            plan = replace_current_value("plan", current, {"plan": str(plan)}, self.now)
+        return self.group.includes_prepaid_plan(plan)
 
     def _sync(
         self, entry: Any, increases: Mapping[str, LimitIncrease | None] | None = None
@@ -124,7 +144,7 @@ class RequestEvaluation(Frozen):
         self, entry: Any, settings: Mapping[str, Any]
     ) -> tuple[CustomerRecords, Customer]:
         if settings:
-            entry = merge_settings(entry, settings, self.group.includes_prepaid_plan)
+            entry = merge_settings(entry, settings, self._has_prepaid_step)
         result = self._sync(entry)
         fields = self.request.fields
         # These take effect even if the entry is invalid.
@@ -142,25 +162,24 @@ class RequestEvaluation(Frozen):
         return self._write_settings(entry, {"limit": limit, RECEIPTS_FIELD: receipts})
 
     def _write_increase(
-        self, payment: Payment, increase: LimitIncrease | None
+        self, listed: Customer, payment: Payment, increase: LimitIncrease | None
     ) -> tuple[CustomerRecords, Customer]:
-        result = self._sync(self.records.entry, {self.request.customer_id: increase})
+        # Without the entry, because writing the roster must not apply a deferred change.
+        result = self._sync({}, {self.request.customer_id: increase})
         new = self._require_valid(result, sets_limit=False)
-        new = replace(
-            new, receipts={**new.receipts, payment.id_digest: payment.build_receipt(self.now)}
-        )
-        assert self.records.stored is not None  # A new customer cannot pay.
-        # The increase belongs to the entry's plan, but must not apply any other deferred change.
-        unchanged = ("access", "since", "stopped_at", "schedules", "leaked")
-        stored = replace(new, **{name: getattr(self.records.stored, name) for name in unchanged})
-        return replace(self.records, stored=stored), new
+        if get_limit_settings(new) != get_limit_settings(listed):
+            raise RefusalError("needs_operator", "a change of the customer's limit is deferred")
+        receipts = {**new.receipts, payment.id_digest: payment.build_receipt(self.now)}
+        new = replace(new, receipts=receipts)
+        return replace(self.records, stored=new), new
 
-    def _drops_waiting_balance(self, old: Customer, entry: Any) -> bool:
-        """Return whether the entry has lost a balance that waited for a scheduled prepaid plan."""
-        group, snapshot = self.group, self.request.snapshot
-        if group.is_prepaid(old) or not group.includes_prepaid_plan(old.schedules.get("plan")):
-            return False
+    def _find_dropped_balance(self, old: Customer, entry: Any) -> float:
+        """Return what the entry has lost of a balance that waited for a scheduled prepaid plan."""
+        group = self.group
         limit = (try_parse_settings(self.records.entry) or {}).get("limit")
-        spent = compute_spent(group, replace(old, limit_reset=NEVER_RESETS), snapshot) or 0.0
+        is_waiting = not group.is_prepaid(old) and self._has_prepaid_step(old.schedules.get("plan"))
         is_dropped = "limit" not in (try_parse_settings(entry) or {})
-        return is_dropped and isinstance(limit, int | float) and limit > spent
+        if not (is_waiting and is_dropped and isinstance(limit, int | float)):
+            return 0.0
+        spent = compute_spent(group, replace(old, limit_reset=NEVER_RESETS), self.request.snapshot)
+        return max(0.0, limit - (spent or 0.0))

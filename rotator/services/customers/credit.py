@@ -73,12 +73,6 @@ def describe_discarded_credit(
         name: (old, new)
         for name, old in before.select(ids).customers.items()
         if (new := after.customers[name]) != old
-        # A balance stays in the list while a prepaid plan is scheduled to return.
-        and not (
-            group.is_prepaid(old)
-            and not group.is_prepaid(new)
-            and group.includes_prepaid_plan(new.schedules.get("plan"))
-        )
         and compute_discarded_credit(group, name, old, new, None, now)
     }
     targets = [group.build_target(name, old) for name, (old, _) in changes.items()]
@@ -87,8 +81,12 @@ def describe_discarded_credit(
     for name, (old, new) in changes.items():
         snapshot = snapshots.get(name)
         if amount := compute_discarded_credit(group, name, old, new, snapshot, now):
-            is_known = compute_spent(group, old, snapshot) is not None
+            bound = "up to " if compute_spent(group, old, snapshot) is None else ""
+            credit = f"{bound}{format_exact_money(amount)} of unspent credit"
+            # A balance stays in the list while a prepaid plan is scheduled to return.
+            returns = group.includes_prepaid_plan(new.schedules.get("plan"))
+            is_paused = returns and group.is_prepaid(old) and not group.is_prepaid(new)
             phrases[name] = (
-                f"discards {'' if is_known else 'up to '}{format_exact_money(amount)} of unspent credit"
+                f"spending on this plan uses up {credit}" if is_paused else f"discards {credit}"
             )
     return phrases

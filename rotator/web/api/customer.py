@@ -34,7 +34,12 @@ def find_settings(state: DaemonState, customer: CustomerRef) -> Customer | None:
 
 
 def describe_customer(
-    state: DaemonState, group: Group, customer_id: str, list_version: int = 0
+    state: DaemonState,
+    group: Group,
+    customer_id: str,
+    list_version: int = 0,
+    *,
+    awaits_remainder: bool = True,
 ) -> schemas.Customer:
     """Return a customer, who is pending until the given version of the list is in effect."""
     customer = CustomerRef(group.name, customer_id)
@@ -54,6 +59,8 @@ def describe_customer(
     spent = spent_as_of = None
     if latest := find_latest_usage(state, str(customer)):
         usage, spent_as_of = latest
+        if usage.has_advance and awaits_remainder and status.access is AccessState.ACTIVE:
+            pending = pending or schemas.Pending("advance", needs_operator=False)
         if limit == inf:
             spent = usage.spent_this_month
         elif resets_at is None:

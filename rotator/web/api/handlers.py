@@ -8,7 +8,7 @@ from heapq import nsmallest
 from typing import Any
 
 from rotator.core.customers.credit import compute_unspent_credit
-from rotator.core.customers.group import Group, groups_sharing_list
+from rotator.core.customers.group import Group
 from rotator.core.customers.receipts import Payment, PaymentKind
 from rotator.core.customers.requests import CustomerRequest, RefusalError
 from rotator.core.customers.scheduled_settings import utc_midnight
@@ -21,7 +21,6 @@ from rotator.daemon.customer_writer import CustomerWriter
 from rotator.engine.customers.keys import look_up_spending, read_served_key
 from rotator.engine.observation.ledgers import read_ledger
 from rotator.structs import Frozen
-from rotator.web.allowance import find_latest_usage
 from rotator.web.api import schemas
 from rotator.web.api.customer import describe_customer, find_settings
 from rotator.web.api.routes import Route
@@ -40,11 +39,15 @@ _PAYMENT_KINDS: dict[type, PaymentKind] = {
 
 
 class _Call(Frozen):
-    """A request's group and customer, and the monotonic time until which it may wait."""
+    """A request's group and customer, and the monotonic time until which it may wait.
+
+    Unless it `concerns_limit`, the request is in effect even while the key has only an advance.
+    """
 
     group: Group
     customer: CustomerRef
     deadline: float
+    concerns_limit: bool = True
 
 
 class ApiHandlers:
@@ -61,8 +64,6 @@ class ApiHandlers:
         self._groups = groups
         self._wakeup = wakeup
         self._writer = writer
-        self._raised_in_advance: dict[CustomerRef, str | None] = {}
-        """The key of each customer whose limit a request has raised while it had an advance."""
 
     def handle(self, route: Route, customer: CustomerRef, parsed: schemas.Input) -> Frozen:
         """Return the body of the response.
@@ -79,13 +80,15 @@ class ApiHandlers:
         is_from_memory = route.method == "GET" and route.output is not schemas.Key
         if not is_loaded or not (is_from_memory or state.may_act()):
             raise RefusalError("unavailable", "rotator is starting, or cannot reach its store")
+        if route.method != "GET" and not group.is_primary:
+            raise RefusalError("invalid_request", "this group has second keys, which are read-only")
         seconds = _READ_SECONDS if route.method == "GET" else WRITE_SECONDS
         call = _Call(group, customer, state.clock.monotonic() + seconds)
         match parsed:
             case schemas.PageQuery():
                 return self._list(call, parsed)
             case schemas.KeyReplacement():
-                return self._replace_key(call, parsed.key_hash)
+                return self._replace_key(replace(call, concerns_limit=False), parsed.key_hash)
             case schemas.NewCustomer():
                 call = replace(call, customer=CustomerRef(group.name, parsed.id))
                 return self._change(call, parsed)
@@ -97,7 +100,8 @@ class ApiHandlers:
         self._refresh(call)
         lists = self._state.find_customer_lists(call.group.name)
         later = {name for own in lists for name in own.roster.customers if name > query.after}
-        data = [self._describe(call.group, name) for name in nsmallest(query.limit, later)]
+        names = nsmallest(query.limit, later)
+        data = [describe_customer(self._state, call.group, name) for name in names]
         return schemas.Page(data, len(later) > query.limit)
 
     def _read(self, call: _Call) -> schemas.Customer:
@@ -134,10 +138,6 @@ class ApiHandlers:
 
     def _change(self, call: _Call, body: schemas.Input) -> schemas.Customer:
         state, group, customer = self._state, call.group, call.customer
-        if not group.is_primary:
-            raise RefusalError(
-                "invalid_request", "the group has only second keys: use the first group of its list"
-            )
         request = _build_request(customer.customer_id, body)
         if request.is_new:
             return self._save(call, request)
@@ -145,23 +145,23 @@ class ApiHandlers:
             self._refresh(call)  # Another process may have added the customer.
         before = find_settings(state, customer)
         target = state.find_serving_target(customer)
+        if request.payment and target and target.name != str(customer):
+            raise RefusalError("needs_operator", "another group serves the customer's key")
         # Other changes do not depend on OpenRouter, so they are saved during its outages too.
         has_credit = before is not None and compute_unspent_credit(group, before) > 0
-        sets_limit = bool(request.fields.keys() & {"plan", "next_plan", "limit_usd"})
-        if target and (request.payment or (has_credit and sets_limit)):
+        sets_limit = bool(request.fields.keys() & {"plan", "limit_usd"})
+        may_erase_credit = has_credit and (sets_limit or "next_plan" in request.fields)
+        if target and (request.payment or may_erase_credit):
             request = replace(request, snapshot=look_up_spending(require_context(state), target))
-        result = self._save(call, request)
-        after = find_settings(state, customer)
-        is_raised = before and after and group.active_limit(after) > group.active_limit(before)
-        is_paid = request.payment is not None and request.payment.kind != "refund"
-        if (is_raised or is_paid) and self._has_advance(customer):
-            self._raised_in_advance[customer] = result.key_hash
-        return self._mark_advance(customer, result)
+        return self._save(
+            replace(call, concerns_limit=bool(sets_limit or request.payment)), request
+        )
 
     def _save(self, call: _Call, request: CustomerRequest) -> schemas.Customer:
-        primary = groups_sharing_list(self._state.config.groups, call.group)[0]
-        saved = self._writer.write(primary, request, call.deadline - self._state.clock.monotonic())
-        return self._await_effect(call, saved.list_version)
+        seconds = call.deadline - self._state.clock.monotonic()
+        return self._await_effect(
+            call, self._writer.write(call.group, request, seconds).list_version
+        )
 
     def _refresh(self, call: _Call) -> bool:
         """Wait until other processes' changes are known, and return whether that has succeeded."""
@@ -187,30 +187,10 @@ class ApiHandlers:
             if state.clock.monotonic() >= call.deadline or state.stop.wait(pause):
                 break
             pause = min(1.3 * pause, _MAX_POLL_SECONDS)
-        return self._describe(call.group, call.customer.customer_id, list_version)
-
-    def _describe(self, group: Group, customer_id: str, list_version: int = 0) -> schemas.Customer:
-        described = describe_customer(self._state, group, customer_id, list_version)
-        return self._mark_advance(CustomerRef(group.name, customer_id), described)
-
-    def _mark_advance(self, customer: CustomerRef, described: schemas.Customer) -> schemas.Customer:
-        """Report a raised limit as pending until the key that had an advance has got it."""
-        if (
-            described.pending
-            or described.state != "active"
-            or customer not in self._raised_in_advance
-        ):
-            return described
-        if self._raised_in_advance.get(customer) == described.key_hash and self._has_advance(
-            customer
-        ):
-            return replace(described, pending=schemas.Pending("advance", needs_operator=False))
-        self._raised_in_advance.pop(customer, None)
-        return described
-
-    def _has_advance(self, customer: CustomerRef) -> bool:
-        latest = find_latest_usage(self._state, str(customer))
-        return latest is not None and latest[0].has_advance
+        name = call.customer.customer_id
+        return describe_customer(
+            state, call.group, name, list_version, awaits_remainder=call.concerns_limit
+        )
 
 
 def _build_request(customer_id: str, body: schemas.Input) -> CustomerRequest:

@@ -141,7 +141,7 @@ class Pending(Frozen):
         PendingReason,
         _STRING,
         _doc(
-            "What is pending. With `advance`, a new key gets the rest of its limit in a few minutes."
+            "What is pending. With `advance`, a new key gets the rest of its limit in a few minutes. Later releases may add values."
         ),
     ]
     needs_operator: Annotated[bool, _doc("Whether the change waits until an operator acts.")]
@@ -188,7 +188,7 @@ class Key(MaskedValue, Frozen):
 class ErrorDetail(Frozen):
     """Why a request failed."""
 
-    code: Annotated[RefusalCode, _STRING, _doc("A stable code.")]
+    code: Annotated[RefusalCode, _STRING, _doc("A stable code. Later releases may add codes.")]
     message: Annotated[str, _doc("A sentence for your log.")]
 
 

@@ -45,6 +45,7 @@ def start(request, fixed_date, monkeypatch):
     # A busy machine must not turn a 200 into a 202.
     monkeypatch.setattr("rotator.web.api.handlers._READ_SECONDS", 60)
     monkeypatch.setattr("rotator.web.api.handlers.WRITE_SECONDS", 60)
+    monkeypatch.setattr("rotator.daemon.customer_wakeup._MAX_SEARCH_SECONDS", 60)
     monkeypatch.setattr("rotator.web.api.app._MAX_SECONDS", 90)
     monkeypatch.setattr("rotator.web.server.MAX_WAIT_SECONDS", 60)
     monkeypatch.setattr("rotator.web.server.MAX_CONNECTION_SECONDS", 120)

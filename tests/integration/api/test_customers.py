@@ -1,5 +1,7 @@
 """A backend creates, reads and changes customers through the API."""
 
+from rotator.core.target import CustomerRef
+from rotator.sandbox.faults import FaultKind
 from tests.integration.api.backend import API, SHOP, UNPLANNED, on_both_stores, together
 from tests.support.scenarios.customers import patch
 from tests.support.stand import eventually
@@ -209,16 +211,40 @@ def test_ten_simultaneous_suspensions_apply_and_the_eleventh_needs_an_operator(a
     assert api.get("c10").pick("state", "ends_at") == (200, "suspended", api.midnight(9))
 
 
-def test_a_second_key_can_be_read_and_replaced_but_has_no_settings(start):
+def test_a_second_key_can_only_be_read(start):
     second = UNPLANNED.replace('"customers"', '"jobs"').replace("keys/", "job-keys/")
     api = start(SHOP + second, API.replace('"customers"', '"customers", "jobs"'))
     first = api.create("acme", plan="pro")["key_hash"]
     path = "/v1/groups/jobs/customers/acme"
-    old = api.get(f"{path}/key")["key_hash"]
+    second_hash = api.get(f"{path}/key")["key_hash"]
+    assert second_hash == api.get(path)["key_hash"] != first
     assert api.patch(path, state="ended").refusal == (400, "invalid_request")
-    assert api.replace_key(path, first).refusal == (404, "unknown_key")
-    assert api.replace_key(path, old)["key_hash"] not in (old, first)
-    assert api.get("acme")["key_hash"] == first
+    assert api.replace_key(path, second_hash).refusal == (400, "invalid_request")
+
+
+def test_a_change_that_would_look_like_an_outdated_list_is_refused_instead_of_undone(start):
+    api = start(SHOP.replace("max_limit", "max_ended = 3\nmax_limit"))
+    together(lambda name: api.create(name, plan="credit"), "abcde")
+    for name in "cde":
+        api.pay(name, "pi_1", 10, "never")
+        api.patch(name, state="ended")
+    for name in "ab":
+        api.pay(name, "pi_1", 10, "never")
+    assert api.refund("a", "re_1", 10)["pending"]["reason"] == "stop_deferred"
+    assert api.refund("b", "re_1", 10).refusal == (409, "needs_operator")
+    api.command("release", "customers")
+    assert [api.refund(name, "re_1", 10)["credit_usd"] for name in "ab"] == [0, 0]
+
+
+def test_allowances_come_from_memory_once_the_store_hangs(api, monkeypatch):
+    api.create("acme", plan="free")
+    monkeypatch.setattr("rotator.daemon.customer_wakeup._MAX_SEARCH_SECONDS", 0)
+    hang = api.fail(kind=FaultKind.LATENCY, path="*/metadata/customers", seconds=600)
+    overdue = api.daemon.customer_wakeup.refresh(CustomerRef("customers", "acme"))
+    eventually(lambda: api.stand.sandbox.faults.hits(hang), "the read hangs")
+    assert api.daemon.customer_wakeup.refresh(CustomerRef("customers", "acme")).done()
+    assert (api.allowance("acme")["limit"], overdue.done()) == (5, False)
+    api.stand.sandbox.faults.clear()
 
 
 @on_both_stores

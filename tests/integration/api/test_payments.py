@@ -5,8 +5,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.customers.receipts import RECEIPTS_FIELD
-from tests.integration.api.backend import UNPLANNED, on_both_stores, together
-from tests.support.scenarios.customers import patch
+from tests.integration.api.backend import API, UNPLANNED, on_both_stores, together
+from tests.support.scenarios.customers import SIBLING_GROUP, patch
 
 LOST = 409, "credit_would_be_lost"
 
@@ -134,6 +134,7 @@ def test_a_payment_during_an_advance_is_pending_until_the_key_has_its_remainder(
     assert replaced.status == 200
     advance = {"reason": "advance", "needs_operator": False}
     assert api.pay("acme", "pi_1", 10)["pending"] == api.get("acme")["pending"] == advance
+    assert api.patch("acme", ends_at=api.midnight(9)).status == 200
     advance_clock(timedelta(minutes=6))
     api.daemon._account_watcher._run_resync()
     assert api.get("acme").pick("limit_usd") == (200, 60)
@@ -187,3 +188,51 @@ def test_an_outdated_copy_of_the_list_loses_neither_payments_nor_their_receipts(
     api.stand.sandbox.vault.write("customers", outdated)
     assert api.pay("acme", "pi_3", 10, "never")["limit_usd"] == 30
     assert api.pay("beta", "pi_2", 10, "never")["limit_usd"] == 20
+
+
+def test_a_discarded_balance_does_not_return(api, advance_clock):
+    api.create("acme", plan="credit")
+    api.pay("acme", "pi_1", 20, "never")
+    api.patch("acme", next_plan={"plan": "free", "at": api.midnight(1)}, discard_credit=True)
+    advance_clock(timedelta(days=1))
+    assert api.pay("acme", "pi_2", 10, "never", plan="credit").pick("credit_usd") == (200, 10)
+
+
+def test_a_scheduled_limit_blocks_payments_only_until_its_day(start, advance_clock):
+    api = start(UNPLANNED)
+    api.create("acme")
+    api.command("customer", "set", "acme", "--limit", "30", "--from", api.midnight(1)[:10])
+    assert api.pay("acme", "pi_1", 10).refusal == (409, "needs_operator")
+    advance_clock(timedelta(days=1))
+    assert api.pay("acme", "pi_1", 10).pick("limit_usd") == (200, 40)
+
+
+def test_max_limit_cuts_a_pack_only_on_request_and_blocks_no_refund(api):
+    api.create("acme", plan="free")
+    api.pay("acme", "pi_1", 495)
+    refused = api.patch("acme", plan="pro")
+    assert (refused.refusal, "erase $45 of" in refused["error"]["message"]) == (LOST, True)
+    assert api.patch("acme", plan="pro", discard_credit=True).pick("credit_usd") == (200, 450)
+    assert api.refund("acme", "re_1", 20).pick("limit_usd", "credit_usd") == (200, 480, 430)
+
+
+def test_a_refill_does_not_use_the_spending_of_the_previous_period(api, advance_clock, monkeypatch):
+    api.create("acme", plan="pro")
+    api.spend("acme", 45)
+    write = api.daemon.customer_writer.write
+
+    def write_next_month(*arguments):
+        advance_clock(timedelta(days=31))
+        return write(*arguments)
+
+    monkeypatch.setattr(api.daemon.customer_writer, "write", write_next_month)
+    assert api.refill("acme", "in_1").refusal == (503, "unavailable")
+
+
+def test_a_payment_is_refused_while_another_group_serves_the_key(start):
+    groups = SIBLING_GROUP.format("eu", 30) + UNPLANNED
+    api = start(groups, API.replace('"customers"', '"customers", "eu"'))
+    api.command("customer", "add", "acme", "--group", "eu")
+    assert api.get("acme").refusal == (404, "unknown_customer")
+    api.create("acme")
+    assert api.pay("acme", "pi_1", 10).refusal == (409, "needs_operator")

@@ -76,6 +76,14 @@ def test_the_token_lifts_no_lock(api):
     assert api.stand.issued()[key]["disabled"]
 
 
+def test_a_refill_does_not_apply_a_deferred_stop(start):
+    api = start(UNPLANNED + "max_ended = 3\n")
+    together(api.create, "abcd")
+    assert [api.patch(name, limit_usd=0).status for name in "abcd"] == [200, 200, 200, 202]
+    assert api.refill("d", "in_1").refusal == (409, "needs_operator")
+    assert api.issued("d")["limit"] == 20
+
+
 def test_an_odd_request_is_refused_and_changes_nothing(api):
     api.create("acme", plan="free")
     listed = api.listed()
@@ -182,6 +190,7 @@ def test_an_unsafe_token_fails_the_check_and_opens_nothing(start, monkeypatch, t
     [
         (SHOP + table(host="192.0.2.1") + API, "would send keys unencrypted"),
         (SHOP.replace("max_limit = 500", "") + API, "add max_limit to the group customers"),
+        (SHOP + STAFF.replace("staff-keys", "keys") + API, "take over the keys of staff"),
         (STAFF + API, r"no valid \[\[group\]\] has that name"),
     ],
 )

@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.scenarios.customers import GROUP, PLANS, key_of, patch, spend
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
@@ -34,7 +35,7 @@ def test_a_payment_counts_once_and_is_audited(stand, call):
     assert "$50/month -> $60/month" in call(f"{PACK} --why order-7")
     assert "had already been counted" in call(PACK)
     assert "already used with other parameters" in call(PACK.replace("10", "11"), 2)
-    assert "would erase unspent paid credit" in call(PREPAID, 2)
+    assert "would erase $10 of unspent paid credit" in call(PREPAID, 2)
     assert limit(stand) == 60
     details = [event["detail"] for event in stand.events() if event.get("command") == "member"]
     assert details[1:] == ["credit=10.0 id=pi_1 (order-7)"]
@@ -98,7 +99,6 @@ def test_a_pack_stays_on_top_of_a_plan_or_group_whose_limit_is_raised(stand, cal
         (PREPAID, "--plan pro --from 2099-01-01", 17),
         (PREPAID, "--limit 15", 5),
         (PREPAID, "--limit 25", 0),
-        (PREPAID, "--plan pro --until 2099-01-01", 0),
     ],
 )
 def test_set_names_the_credit_that_it_discards(stand, call, payment, change, discarded):
@@ -118,3 +118,21 @@ def test_an_imports_preview_names_the_credit_that_it_discards(stand, call):
     (file := stand.folder / "plans.csv").write_text("member,plan\nacme,pro\n")
     assert "acme: discards $17 of unspent credit" in call(f"customer import {file} --dry-run")
     assert limit(stand) == 20
+
+
+def test_set_says_that_a_temporary_plan_uses_up_a_balance(call):
+    call(PREPAID)
+    assert "uses up $20 of unspent credit" in call(
+        "customer set acme --plan pro --until 2099-01-01"
+    )
+
+
+def test_a_failed_lookup_neither_blocks_the_list_nor_costs_a_pack(stand, call):
+    call("customer add beta")
+    call(PACK)
+    spend(stand, "acme", 30)
+    path = f"*/{key_of(stand, 'acme')['hash']}"
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="GET", path=path, status=400))
+    patch(stand, acme={"plan": "free"}, beta={"state": "suspended"})
+    call("run --once")
+    assert (limit(stand), key_of(stand, "beta")["disabled"]) == (60, True)
