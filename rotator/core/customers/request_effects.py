@@ -37,7 +37,7 @@ from rotator.core.customers.settings import (
 )
 from rotator.core.customers.sync import get_limit_settings, sync_roster
 from rotator.core.formatting import format_exact_money
-from rotator.core.keys.model import get_limit_period_start
+from rotator.core.keys.model import MAX_LIMIT_USD, get_limit_period_start
 from rotator.core.target import NEVER_RESETS, STOPPED_STATES, AccessState
 from rotator.structs import Frozen
 
@@ -137,7 +137,9 @@ class RequestEvaluation(Frozen):
             raise RefusalError("needs_operator", message)
         # The request's other values have been validated already.
         if result.errors or not customer or (sets_limit and self.group.is_reduced_by_cap(customer)):
-            raise RefusalError("above_max_limit", "that is more than the group's max_limit allows")
+            cap = format_exact_money(self.group.max_limit or MAX_LIMIT_USD)
+            message = f"the limit would exceed max_limit, which is {cap}; amounts are US dollars"
+            raise RefusalError("above_max_limit", message)
         return customer
 
     def _write_settings(

@@ -29,6 +29,7 @@ MAX_REQUESTS = 128
 _MAX_SECONDS = WRITE_SECONDS + 2
 """A request whose call hangs is answered then, before the server aborts its connection."""
 
+_DISCARD_HINT = '; to allow that, send "discard_credit": true'
 _RETRY = {"Retry-After": "1"}
 _ERROR_HEADERS = {401: {"WWW-Authenticate": "Bearer"}, 429: _RETRY, 503: _RETRY}
 
@@ -64,7 +65,10 @@ class CustomerApi:
         elif allowed := "GET" if is_document else ", ".join(matches):
             response = _build_error("method_not_allowed", f"use {allowed}", Allow=allowed)
         else:
-            response = _build_error("not_found", "/v1/openapi.json lists the routes")
+            response = _build_error(
+                "not_found",
+                "there is no such route: /v1/openapi.json lists them, and none ends with a slash",
+            )
         self._state.api_requests[route.name if route else "other", str(response.status)] += 1
         return response
 
@@ -97,7 +101,8 @@ class CustomerApi:
             customer = CustomerRef(unquote(path["group"]), unquote(path.groupdict().get("id", "")))
             result = self._handlers.handle(route, customer, parsed)
         except RefusalError as refusal:
-            return _build_error(refusal.code, refusal.message)
+            hint = _DISCARD_HINT if refusal.code == "credit_would_be_lost" else ""
+            return _build_error(refusal.code, refusal.message + hint)
         except (RotatorError, TimeoutError) as error:
             cause = str(error) or "timed out"
             _log.warning("failed to serve an API request: %s", cause, extra={"route": route.name})
@@ -117,7 +122,9 @@ class CustomerApi:
         if problem := find_api_token_problem(token, allowances):
             raise RefusalError("unavailable", f"http.api.token {problem}: replace it")
         if not request.has_token(token):
-            message = "send the token of http.api: Authorization: Bearer TOKEN"
+            message = (
+                "the token is missing or wrong: send http.api.token as Authorization: Bearer TOKEN"
+            )
             raise RefusalError("unauthorized", message)
 
 

@@ -76,7 +76,8 @@ class Route(Frozen):
                 return msgspec.convert(parameters, self.input, strict=False)
             return msgspec.json.decode(body, type=self.input)
         except ValueError as error:
-            raise RefusalError("invalid_request", str(error)) from None
+            message = f"{error}; /v1/openapi.json describes the input of {self.name}"
+            raise RefusalError("invalid_request", message) from None
 
 
 _ALL = "/v1/groups/{group}/customers"

@@ -21,11 +21,15 @@ _STRING = Meta(extra_json_schema={"type": "string"})
 _Text = Annotated[str, Meta(min_length=1, max_length=255)]
 _Timestamp = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
 _Time = Annotated[
-    datetime, _doc("Rounded up to midnight UTC. A past midnight applies at once.", tz=True)
+    datetime,
+    _doc(
+        "Such as 2027-03-01T00:00:00Z. Rounded up to midnight UTC, and a past midnight applies at once.",
+        tz=True,
+    ),
 ]
 State = Annotated[Literal["active", "suspended", "ended"], _STRING]
 _Plan = Annotated[_Text, _doc("One of the group's plans.")]
-_Amount = Annotated[float, _doc("US dollars.", ge=0.000001, le=MAX_LIMIT_USD)]
+_Amount = Annotated[float, _doc("US dollars, not cents.", ge=0.000001, le=MAX_LIMIT_USD)]
 _Limit = Annotated[float, _doc("Only in a group without plans.", ge=0, le=MAX_LIMIT_USD)]
 _PaymentId = Annotated[
     _Text, _doc(f"Your id, which counts once for {RECEIPT_DAYS} days.", pattern="^[ -~]+$")
@@ -60,7 +64,8 @@ class _Settings(Input, kw_only=True):
     plan: _Plan | UnsetType = UNSET
     limit_usd: _Limit | UnsetType = UNSET
     ends_at: Annotated[
-        _Time | UnsetType | None, _doc("When the customer ends, or null for never.")
+        _Time | UnsetType | None,
+        _doc("When the customer ends, rounded up to midnight UTC, or null for never."),
     ] = UNSET
     next_plan: Annotated[PlanChange | UnsetType | None, _doc("Null cancels the change.")] = UNSET
 
