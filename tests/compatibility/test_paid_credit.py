@@ -84,3 +84,9 @@ def test_a_pack_is_on_top_of_a_larger_plan_that_the_previous_release_has_assigne
     run(shop.stand, "run", "--once")
     shop.pay("first")
     assert shop.limits() == [110, 15]
+
+
+def test_an_increase_with_which_the_previous_release_has_replaced_a_pack_is_no_pack(shop):
+    shop.run_previous(f"customer set acme --limit 52 --until {shop.stand.times().year + 1}-01-01")
+    run(shop.stand, "run", "--once")
+    assert shop.limits() == [52, 15]
