@@ -17,6 +17,7 @@ from rotator.services.hook_analysis.shell_analysis import analyze_shell_command
 
 SET = "gh secret set KEY"
 PUT = "aws secretsmanager put-secret-value --secret-id a --secret-string file:///dev/stdin"
+HELM = "helm upgrade web ./chart --set-file key=/dev/stdin"
 APPLY = (
     "kubectl create secret generic a --from-file=KEY=/dev/stdin --dry-run=client | kubectl apply"
 )
@@ -360,6 +361,36 @@ def test_kubectl_may_not_rely_on_a_context_that_can_be_switched(
     (tmp_path / "cluster.env").write_text("export KUBECONFIG=~/single\n")
     for file in (None, tmp_path / ".env"):
         assert ("`--context prod`" in refusal(command, file=file, HOME=home)) is is_refused
+
+
+@pytest.mark.parametrize(
+    ("command", "is_refused"),
+    [
+        (HELM, True),
+        ("helm -n web install web ./chart", True),
+        (f"kubectl --context prod get pods && {HELM}", True),
+        (f"{HELM} --kube-context prod", False),
+        (f"helm repo update && {HELM} --kube-context=prod", False),
+        (f"HELM_KUBECONTEXT=prod {HELM}", False),
+        (f". ~/cluster.env; {HELM}", False),
+        ("helm template web ./chart", False),
+    ],
+)
+def test_helm_may_not_rely_on_a_context_that_can_be_switched(
+    tmp_path, monkeypatch, command, is_refused
+):
+    monkeypatch.setenv("HOME", home := str(tmp_path))
+    assert not refusal(command, HOME=home)  # as in a pod
+    (tmp_path / ".kube").mkdir()
+    (tmp_path / ".kube/config").write_text("current-context: prod\n")
+    (tmp_path / "cluster.env").write_text("export HELM_KUBECONTEXT=prod\n")
+    for file in (None, tmp_path / ".env"):
+        assert ("`--kube-context prod`" in refusal(command, file=file, HOME=home)) is is_refused
+
+
+def test_helm_may_not_rely_on_the_context_in_the_operators_shell():
+    assert "export HELM_KUBECONTEXT=prod;" in refusal(HELM, HELM_KUBECONTEXT="prod")
+    assert not refusal(f"{HELM} --kube-context prod", HELM_KUBECONTEXT="prod")
 
 
 def test_the_named_context_is_that_of_the_shells_kubeconfig(tmp_path):
