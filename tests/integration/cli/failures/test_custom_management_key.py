@@ -259,13 +259,11 @@ def test_a_personal_account_without_billing_keeps_rotating(stand, deviation):
 
 
 @pytest.mark.organization
-@pytest.mark.parametrize(
-    ("access", "creator"), [("Read/write", "user_ann"), ("Read/write", None), (custom(), None)]
-)
-def test_a_workspaces_key_keeps_rotating(stand, access, creator):
+@pytest.mark.parametrize("creator", ["user_ann", None])
+def test_a_workspaces_read_write_key_keeps_rotating(stand, creator):
     account = stand.sandbox.account
     adopt(stand, creator_user_id=creator)
-    account.access, account.only_workspace = access, account.default_workspace
+    account.only_workspace = account.default_workspace
     output(stand, "run", "--once")
     output(stand, "check")
     output(stand, "rotate", "app")
@@ -273,9 +271,33 @@ def test_a_workspaces_key_keeps_rotating(stand, access, creator):
 
 
 @pytest.mark.organization
-def test_a_workspaces_custom_key_waits_if_openrouter_names_the_grant_and_not_the_scope(stand):
+@pytest.mark.parametrize("names_grant", [False, True])
+def test_a_workspaces_custom_key_rotates_only_after_the_opt_out(stand, names_grant):
     account = stand.sandbox.account
-    adopt(stand, creator_user_id="user_ann")
+    old = adopt(stand, creator_user_id="user_ann")
     account.access, account.only_workspace = custom(), account.default_workspace
-    account.deviations.grant_checked_before_scope = True
+    account.deviations.grant_checked_before_scope = names_grant
+    stand.call("run", "--once")
+    assert "cannot see a key's creator" in output(stand, "check", code=1)
     assert "access level Read/write" in output(stand, "rotate", "app", code=1)
+    assert stand.served("app") == old
+    stand.path.write_text(f"{stand.path.read_text()}key.inherit_creator = false\n")
+    output(stand, "rotate", "app")
+
+
+@pytest.mark.organization
+def test_a_workspaces_custom_key_replaces_a_leaked_key_and_reports_the_creator(stand):
+    account = stand.sandbox.account
+    old = adopt(stand, creator_user_id="user_ann")
+    account.access, account.only_workspace = custom(), account.default_workspace
+    assert "creator" in stand.call(*EMERGENCY).output
+    assert not account.works(old)
+    assert account.works(stand.served("app"))
+
+
+def test_a_workspaces_custom_key_keeps_rotating_on_a_personal_account(stand):
+    account = stand.sandbox.account
+    adopt(stand)
+    account.access, account.only_workspace = custom(), account.default_workspace
+    for command in ("run --once", "check", "rotate app"):
+        output(stand, *command.split())
