@@ -205,6 +205,15 @@ def test_a_key_of_another_account_is_refused(user):
     assert "belongs to another account" in user.refuse(".env")
 
 
+def test_a_key_is_added_although_the_default_workspace_was_deleted(user):
+    key = user.create_key(workspace_id=user.account.add_workspace("Prod", "prod"))
+    user.account.delete_workspace(user.account.default_workspace)
+    user.env.write_text(f"KEY={key}\n")
+    user.add(".env")
+    user.run("rotate", "billing")
+    assert user.env.read_text() == f"KEY={user.served()}\n" != f"KEY={key}\n"
+
+
 def test_an_unwritable_file_is_refused(user, monkeypatch):
     access = os.access  # the tests may run as root, who can write every file
     monkeypatch.setattr(os, "access", lambda path, mode: path != user.env and access(path, mode))
