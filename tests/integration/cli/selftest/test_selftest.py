@@ -362,16 +362,27 @@ def test_a_failed_read_names_its_route_but_no_identifier(stand: Stand) -> None:
 
 @pytest.mark.table
 @pytest.mark.parametrize("in_use", [False, True])
-def test_unreadable_policies_and_rejected_tags_fail_only_if_keys_have_them(
-    stand: Stand, monkeypatch, in_use: bool
-) -> None:
+def test_unreadable_policies_fail_only_if_keys_have_them(stand: Stand, in_use: bool) -> None:
     if in_use:
-        stand.sandbox.account.add_policy("moderation", add_key(stand, tags=[{"key": "team"}]))
+        stand.sandbox.account.add_policy("moderation", add_key(stand))
     reject(stand, "GET", "/guardrails/policies/assignments/*", 400)
-    after_call(monkeypatch, "create_key", 5, lambda: reject(stand, "POST", "/keys", 400, count=1))
     report = selftest(stand, code=int(in_use))
-    verdict = "fail" if in_use else "skipped"
-    assert {"policy_assignment", "replacement_key"} <= checks_with(report, verdict)
+    assert "policy_assignment" in checks_with(report, "fail" if in_use else "skipped")
+
+
+@pytest.mark.table
+@pytest.mark.parametrize("tags", [[{"key": "team", "value": "search"}], []])
+def test_only_the_tags_of_an_existing_key_are_sent(stand: Stand, tags) -> None:
+    add_key(stand, tags=tags)
+    assert "replacement_key" in checks_with(selftest(stand), "pass")
+    assert [tag for key in throwaway_keys(stand) for tag in key.get("tags") or ()] == tags
+
+
+@pytest.mark.slow
+def test_rejected_tags_of_an_existing_key_are_a_failure(stand: Stand, monkeypatch) -> None:
+    add_key(stand, tags=[{"key": "team"}])
+    after_call(monkeypatch, "create_key", 5, lambda: reject(stand, "POST", "/keys", 400, count=1))
+    assert "replacement_key" in checks_with(selftest(stand, code=1), "fail")
 
 
 @pytest.mark.organization
