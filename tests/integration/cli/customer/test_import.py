@@ -226,6 +226,17 @@ def test_a_mapping_that_cannot_apply_is_rejected(
     assert expected_message in result.output
 
 
+def test_a_title_in_a_local_encoding_is_found_after_following_the_advice(stand: Stand) -> None:
+    text = "Логин\nann\n"
+    file = stand.folder / "customers.csv"
+    file.write_text(text, encoding="cp1251")
+    command = ("customer", "import", str(file), "--dry-run", "--map-column")
+    assert "UTF-8" in stand.call(*command, "Логин=member").output
+    assert "UTF-8" not in stand.call(*command, "login=member").output
+    save(stand, text)
+    assert stand.call(*command, "Логин=member").exit_code == 0
+
+
 def test_standard_input_is_imported_within_the_same_limits(stand: Stand) -> None:
     def pipe(text: str) -> Result:
         words = ["--config", str(stand.path), "customer", "import", "-"]
