@@ -249,6 +249,18 @@ def test_one_targets_history_does_not_credit_a_refused_request_with_a_forced_rot
     assert entries[-1]["sentence"].startswith("replaced on request")
 
 
+def test_one_targets_history_names_the_operator_who_forced_its_rotation(stand):
+    stand.write(["billing-api", "search"])
+    stand.call("run", "--once")
+    assert stand.call("hold", "search", "--why", "freeze").exit_code == 0
+    stand.environment["SUDO_USER"] = "ana"
+    stand.call("run", "--once", "--force")
+    request, rotation = stand.document("history", "billing-api")["entries"][-2:]
+    assert request["sentence"].endswith("ana) asked for a new key for every target")
+    assert rotation["sentence"].startswith("replaced on request")
+    assert "every target" not in stand.call("history", "search").output
+
+
 def test_a_request_during_anothers_rotation_is_not_credited_with_it(stand):
     stand.call("run", "--once")
     faults = stand.sandbox.faults
