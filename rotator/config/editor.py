@@ -8,7 +8,12 @@ from datetime import timedelta
 
 from rotator.config.generator import IMPORTED_FROM_COMMENT, render_string, render_strings
 from rotator.config.parsers import expand_home, parse_absolute_path
-from rotator.config.targets import DEFAULT_POLICY_NAME, ON_REQUEST_POLICY_NAME, HookTable
+from rotator.config.targets import (
+    DEFAULT_POLICY_NAME,
+    ON_REQUEST_POLICY_NAME,
+    HookTable,
+    resolve_policy_settings,
+)
 from rotator.config.toml_edit import (
     find_line_end,
     find_line_start,
@@ -149,7 +154,8 @@ def copy_policy(text: str, index: int, source: str, name: str) -> str:
     """Return the text with a copy of a policy, which the target at an index uses from now on."""
     tables = tomllib.loads(text).get("policy", {})
     # Only a built-in policy has no table, and its settings are those of the default policy.
-    for key, value in tables.get(source, tables.get(DEFAULT_POLICY_NAME, {})).items():
+    origin = source if source in tables else DEFAULT_POLICY_NAME
+    for key, value in resolve_policy_settings(tables, origin).items():
         text = set_value(text, ("policy", name, key), value)
     return set_value(text, ("target", index, "policy"), name)
 

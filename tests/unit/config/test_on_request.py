@@ -47,3 +47,34 @@ def test_a_target_that_gets_its_own_copy_keeps_the_grace_period():
     text = copy_policy(f'{MINIMAL}policy = "on-request"\n{STANDARD}', 0, "on-request", "own")
     assert loads(text)["target"][0]["policy"] == "own"
     assert read(text).targets[0].policy.grace == timedelta(days=4)
+
+
+@pytest.mark.parametrize("schedule", ["", 'every = "never"'])
+def test_a_table_that_adjusts_it_keeps_the_other_settings(schedule):
+    standard = f'{STANDARD}windows = ["daily 00:00-17:00"]\ndrain.quiet_for = "2d"\n'
+    own = f'[policy.on-request]\n{schedule}\nquarantine = "7d"\ndrain.deadline = "20d"\n'
+    (built_in,) = read(f"{MINIMAL}\n{standard}{GROUP}").groups
+    (adjusted,) = read(f"{MINIMAL}\n{own}{standard}{GROUP}").groups
+    policy = built_in.policies["on-request"]
+    drain = replace(policy.drain, deadline=timedelta(days=20))
+    expected = replace(policy, quarantine=timedelta(days=7), drain=drain)
+    assert adjusted.policies["on-request"] == expected
+
+
+@pytest.mark.parametrize("schedule", ['every = "2d"', 'cron = "@daily"'])
+def test_a_table_with_its_own_schedule_inherits_nothing(schedule):
+    text = f'{MINIMAL}\n{STANDARD}jitter = "3d"\n[policy.on-request]\n{schedule}\n{GROUP}'
+    assert read(text).groups[0].policies["on-request"].grace == timedelta(days=1)
+
+
+def test_an_invalid_inherited_setting_is_reported_only_where_it_is_written():
+    with pytest.raises(ConfigurationError, match=r"policy\.standard\.grace") as caught:
+        read(f'{MINIMAL}\n[policy.standard]\ngrace = "long"\n[policy.on-request]\n')
+    assert "on-request" not in str(caught.value)
+
+
+def test_a_copy_of_the_adjusted_policy_keeps_what_it_inherits():
+    text = f'{MINIMAL}policy = "on-request"\n{STANDARD}[policy.on-request]\nquarantine = "7d"\n'
+    copy = copy_policy(text, 0, "on-request", "own")
+    assert read(copy).targets[0].policy == read(text).targets[0].policy
+    assert read(copy).targets[0].policy.grace == timedelta(days=4)
