@@ -35,6 +35,9 @@ def sent(stand, receiver, monkeypatch):
     return messages
 
 
+ROTATED_PLAN = 'plan.pro = { limit = 5, policy = "standard" }'
+
+
 def set_up_monitoring(stand, receiver):
     stand.environment["DESTINATION"] = receiver.url  # `check` connects to the destination
     stand.write(policy='every = "365d"', more=NOTIFY)
@@ -192,8 +195,8 @@ ROWS = {
         "notification",
     ),
     ProblemKind.POLICY_MISSING: (
-        lambda stand: configure(stand, GROUP.replace('policy = "standard"', "")),
-        'group customers has no rotation schedule.*policy = "standard".*policy = "on-request"',
+        lambda stand: configure(stand, GROUP.replace('policy = "standard"', ROTATED_PLAN)),
+        'customers has no rotation schedule.*policy = "standard".*policy = "on-request".*: pro',
         "notification status check",
     ),
     ProblemKind.RULE_CHANGES: (set_default_limit, "got the default limit", "notification"),

@@ -1,5 +1,6 @@
 """The built-in policy `on-request`, which a group uses unless it names another."""
 
+import re
 from copy import replace
 from datetime import timedelta
 from tomllib import loads
@@ -78,3 +79,16 @@ def test_a_copy_of_the_adjusted_policy_keeps_what_it_inherits():
     copy = copy_policy(text, 0, "on-request", "own")
     assert read(copy).targets[0].policy == read(text).targets[0].policy
     assert read(copy).targets[0].policy.grace == timedelta(days=4)
+
+
+def test_the_warning_about_a_missing_policy_names_each_plan_that_still_rotates():
+    plans = {"pro": "standard", "team": "standard", "free": "on-request"}
+    tables = [f'plan.{plan} = {{ limit = 5, policy = "{name}" }}\n' for plan, name in plans.items()]
+
+    def warn(*lines):
+        text = f"{MINIMAL}\n{GROUP}key = {{ limit = 5, limit_reset = 'monthly' }}\n"
+        return " ".join(read(text + "".join(lines)).warnings)
+
+    assert re.search(r"no rotation schedule.*still rotated.*: pro, team$", warn(*tables))
+    assert warn(tables[-1]).endswith("if customers copy their keys")
+    assert not warn('policy = "on-request"\n', *tables)
