@@ -88,6 +88,13 @@ def spend_exempt_budget(stand):
     spend_budget(stand)
 
 
+def spend_unmanaged_budget(stand):
+    lab = stand.sandbox.account.add_workspace("Lab", "lab")
+    stand.sandbox.account.budgets.append(Budget("workspace", lab, 5))
+    stand.sandbox.account.spend(make_key(stand, "notebook", workspace_id=lab), 5)
+    configure(stand, "[unmanaged_keys]\nlimit = 500")  # so that `status` lists every workspace
+
+
 def let_management_key_expire(stand):
     stand.sandbox.account.add_management_key(
         stand.sandbox.management_key, expires_at=stand.times() + 4 * DAY
@@ -163,6 +170,11 @@ ROWS = {
         spend_exempt_budget,
         "of exempt targets is spent",
         "notification page systemd status",
+    ),
+    ProblemKind.UNMANAGED_BUDGET_SPENT: (
+        spend_unmanaged_budget,
+        "of unmanaged keys is spent",
+        "notification page status",
     ),
     ProblemKind.KEY_DISABLED: (
         reach_limit_under_rule,

@@ -45,6 +45,7 @@ EXEMPTIONS = {
     ProblemKind.LIMIT_NOT_ENFORCED: "The key is exempt on purpose, and its rotation ends that.",
     ProblemKind.RULE_CHANGES: "It reports completed work.",
     ProblemKind.EXEMPT_BUDGET_SPENT: "`notify_at` says that its targets may reach their limits.",
+    ProblemKind.UNMANAGED_BUDGET_SPENT: "It stops no target, and may cap an experiment on purpose.",
 }
 """The kinds of problems that are only notified, and why they have no rule."""
 
