@@ -169,18 +169,26 @@ class SpendingEndpoints(AccountState):
             if key.workspace_id not in row["opted_out_workspace_ids"]
         ]
         own = [row for row in rows if key.workspace_id in row["workspace_ids"]]
-        for row in own or [row for row in rows if row["is_default"]]:
-            inherited.append(Policy(row["id"], "budget", key.workspace_id, row["config"]))
+        workspace_wide = [
+            Policy(row["id"], "budget", key.workspace_id, row["config"])
+            for row in own or [row for row in rows if row["is_default"]]
+        ]
+        policies_by_scope: dict[BudgetScope, list[Policy]] = {
+            "api_key": assigned,
+            "workspace_default_key": inherited + workspace_wide,
+            "workspace_default_member": workspace_wide if key.creator_user_id else [],
+        }
         return [
             Budget(
-                "api_key" if policy in assigned else "workspace_default_key",
-                key.hash if policy in assigned else key.workspace_id,
+                scope,
+                key.hash if scope == "api_key" else key.workspace_id,
                 policy.config["limit_usd"],
                 policy.config["reset_interval"],
                 policy.config["include_byok_in_budgets"],
                 policy.id,
             )
-            for policy in assigned + inherited
+            for scope, policies in policies_by_scope.items()
+            for policy in policies
             if policy.config["limit_usd"] is not None
         ]
 
@@ -191,6 +199,8 @@ class SpendingEndpoints(AccountState):
             keys = [other for other in self._keys.values() if other.workspace_id == budget.of]
         elif budget.scope in {"member", "workspace_default_member"} and creator is not None:
             keys = [other for other in self._keys.values() if other.creator_user_id == creator]
+            if budget.scope == "workspace_default_member":
+                keys = [other for other in keys if other.workspace_id == key.workspace_id]
         return sum(
             other.counted_usage(budget.reset_interval, now, byok=budget.include_byok)
             for other in keys

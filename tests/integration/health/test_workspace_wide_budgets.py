@@ -1,6 +1,7 @@
 """A workspace-wide budget policy is an outage once a served key has spent it."""
 
 from contextlib import closing
+from datetime import timedelta
 
 import pytest
 
@@ -13,6 +14,7 @@ from rotator.wiring.runtime import create_runtime
 from tests.support.clock import skip_sleeps
 from tests.support.scenarios.existing_keys import run
 from tests.support.scenarios.guardrail_budget import GuardedShop
+from tests.support.scenarios.unmanaged import make_key
 
 pytestmark = [pytest.mark.organization, pytest.mark.usefixtures("fixed_date", "advance_clock")]
 
@@ -52,9 +54,43 @@ def test_a_spent_budget_pages_once_and_ends_when_it_is_raised(shop, stand, polic
     run(stand, "status")
 
 
-def test_keys_do_not_share_the_budget(shop, policy):
+def test_keys_without_a_member_do_not_share_the_budget(shop, policy):
     shop.spend_with_two_keys(8, 8)
     assert (shop.run(), shop.can_spend(), shop.limits()) == (0, True, [None, None])
+
+
+@pytest.fixture
+def member(shop):
+    """The member who has created the application's key."""
+    shop.account._key(shop.first).creator_user_id = "user_1"
+    return "user_1"
+
+
+@pytest.mark.usefixtures("policy", "member")
+def test_neither_a_rotation_nor_the_old_key_s_deletion_hides_a_member_s_spending(shop, stand):
+    stand.path.write_text(stand.path.read_text().replace('"4d"', '"4d"\nquarantine = "1h"'))
+    shop.spend_with_two_keys(6, 4)
+    assert (shop.run(), shop.can_spend()) == (1, False)
+    run(stand, "retire", "shop")
+    assert sum(shop.run(timedelta(hours=2)) for _ in range(2)) == 0
+    assert stand.issued()[shop.first]["deleted"]
+    assert not shop.can_spend()
+    assert stand.call("status").exit_code == 3
+
+
+@pytest.mark.usefixtures("policy")
+@pytest.mark.parametrize("other", ["same member", "other member", "other workspace"])
+def test_a_member_s_keys_count_together_in_one_workspace(shop, stand, member, other):
+    settings = {"creator_user_id": "user_2" if other == "other member" else member}
+    if other == "other workspace":
+        settings["workspace_id"] = shop.account.add_workspace("Lab", "lab")
+    shop.account.spend(make_key(stand, "notebook", **settings), 6)
+    shop.account.spend(shop.first, 5)
+    is_stopped = other == "same member"
+    assert (shop.run(), shop.can_spend()) == (int(is_stopped), not is_stopped)
+    for names in ((), ("shop",)):
+        status = " ".join(stand.call("status", *names).output.split())
+        assert ("$10/month together with its creator's other keys" in status) == is_stopped
 
 
 @pytest.mark.parametrize(
