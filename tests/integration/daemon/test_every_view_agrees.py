@@ -297,6 +297,21 @@ def check_spending_row(row, causes):
         assert re.search(r"budget of (\$777/month|\$7/week) is spent, .* until \d", row.source)
 
 
+def show_terminal_labels(monkeypatch):
+    for module in ("common.state_styles", "common.status_format"):
+        monkeypatch.setattr(f"rotator.cli.{module}.is_terminal", lambda: True)
+
+
+def check_ok_counts(page, status, causes):
+    """Check that no rejected target is green or counted as ok, on the page or in a terminal."""
+    rejected = {name for name, own in causes.items() if own}
+    green = [row.text for row in page.all("li", "row") if "fine" in row.classes]
+    assert not [name for name in rejected if any(name in text for text in green)]
+    assert not rejected & set(re.findall(r"(?m)^ok +(\S+)", status)), status
+    for text in (" ".join(chip.text for chip in page.all("a", "chip")), status):
+        assert sum(map(int, re.findall(r"(\d+) ok\b", text))) <= len(causes) - len(rejected)
+
+
 def check_customer_row(line, member, causes):
     assert ("nothing" in line) == (member["can_spend"] == 0) == bool(causes), (line, causes)
     if causes == {"workspace"}:
@@ -305,7 +320,7 @@ def check_customer_row(line, member, causes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30 if FULL else 3))
-def test_each_row_shows_a_stop_exactly_if_requests_are_rejected(stand, seed):
+def test_each_row_shows_a_stop_exactly_if_requests_are_rejected(stand, seed, monkeypatch):
     fleet = Fleet(stand, seed)
     for name in fleet.paths:  # The page has no panel if the only key that has spent is deleted.
         fleet.account.spend(fleet.key(name)["hash"], 0.01)
@@ -328,12 +343,16 @@ def test_each_row_shows_a_stop_exactly_if_requests_are_rejected(stand, seed):
         )
         cards = Page(page.render({}).decode())
         allowances = {name: get_customer_status(state, name).to_json() for name in fleet.paths}
+    with monkeypatch.context() as terminal:
+        show_terminal_labels(terminal)
+        status = stand.call("status", "--all").stdout
     table = stand.call("customer", "list").stdout
     members = {row["name"]: row for row in stand.document("customer", "list")["members"]}
     over = stand.call("spend", "--over", "90").output
     causes = fleet.list_all_causes(account_cause)
 
     reason, words = ACCOUNT_STOPS.get(account_cause, (None, None))
+    check_ok_counts(cards, status, causes)
     for name, own in causes.items():
         check_spending_row(rows[name], own)
         assert name in near or "budget spent" not in rows[name].source
@@ -396,3 +415,17 @@ def test_every_view_names_exhausted_credits(stand):
         page, metrics = web_views(daemon)
         assert "credits are exhausted" in page.render({}).decode()
         assert "rotator_account_credit_ended 1.0" in metrics.render().decode()
+
+
+@pytest.mark.parametrize("command", ["status", "status billing-api", "plan", "run --once --force"])
+@pytest.mark.parametrize("label", ["rejected", "ok"])
+def test_only_a_terminal_labels_a_target_without_credits(stand, monkeypatch, command, label):
+    stand.call("run", "--once")
+    if label == "rejected":
+        stand.sandbox.account.spend(stand.served(), stand.sandbox.account.total_credits)
+    labels = re.compile(r"(?m)^(?:billing-api: )?(ok|rejected)\b")
+    assert labels.findall(stand.call(*command.split()).stdout) == ["ok"]
+    show_terminal_labels(monkeypatch)
+    assert labels.findall(stand.call(*command.split()).stdout) == [label]
+    (row,) = json.loads(stand.call(*command.split(), "--json").stdout)["targets"]
+    assert (row["state"], "credits_exhausted" in json.dumps(row)) == ("ok", False)

@@ -10,6 +10,7 @@ from contextlib import closing
 
 import pytest
 
+from rotator.daemon.jobs import Job
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.wiring.mode import Mode, Needs
 from tests.support.daemon.timed_daemon import TimedDaemon
@@ -175,3 +176,18 @@ def test_the_property_holds_after(build_world, case):
         world.restart()
     world.check_after_two_polls()
     world.check_agreement_after_recovery()
+
+
+@pytest.mark.parametrize(("path", "is_blamed"), [("*/apps/chat", True), ("*", False)])
+def test_a_secret_is_blamed_only_if_no_outage_explains_its_failure(build_world, path, is_blamed):
+    world = build_world()
+    faults = world.stand.sandbox.faults
+    faults.add(Fault(kind=FaultKind.ERROR, api="vault", path=path, status=503, count=None))
+    daemon = world.daemon.daemon
+    daemon._jobs[Job.SECRETS].start()
+    world.daemon.settle()
+    faults.clear()
+    daemon._jobs[Job.STORE_RECOVERY].start()
+    world.daemon.settle()
+    assert daemon.state.outage is None
+    assert (world.daemon.read_verdict()[1] == "Some secrets cannot be read") == is_blamed
