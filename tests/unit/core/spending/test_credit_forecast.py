@@ -112,3 +112,21 @@ def test_neither_another_threshold_nor_exhaustion_repeats_the_warning(remaining,
     other = CreditBalance(NOW + DAY, remaining).report(warn_below).build_alerts()
     sent = mark_alerts_sent(mark_alerts_sent({}, low, NOW), other, NOW + DAY)
     assert not list(find_new_alerts(sent, low))
+
+
+@pytest.mark.parametrize(
+    ("remaining", "daily_spend", "warn_below", "kinds"),
+    [
+        (12.0, 3.0, 8.0, []),
+        (7.0, 3.0, 8.0, ["CREDITS_BELOW_THRESHOLD"]),
+        (12.0, 3.0, None, ["CREDITS_LOW"]),
+        (12.0, 4.01, 8.0, ["CREDITS_LOW"]),
+        (0.5, 3.0, 8.0, ["CREDITS_LOW", "CREDITS_BELOW_THRESHOLD"]),
+        (0.0, 3.0, 8.0, ["CREDITS_EXHAUSTED"]),
+    ],
+)
+def test_a_threshold_replaces_the_forecast_while_it_gives_two_days_notice(
+    remaining, daily_spend, warn_below, kinds
+):
+    problems = CreditBalance(NOW, remaining, daily_spend).report(warn_below).problems
+    assert [problem.kind.name for problem in problems] == kinds
