@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from rotator.config.schema import HttpConfig
 from rotator.core.keys.model import IssuedKey
 from rotator.core.monitoring.account_problems import (
     AccountProblem,
@@ -14,6 +15,7 @@ from rotator.core.monitoring.account_problems import (
 )
 from rotator.core.monitoring.health import Attempt
 from rotator.core.monitoring.own_problems import OwnProblemKind
+from rotator.core.spending.credit import CreditBalance
 from rotator.daemon.controller.state import Outage
 from rotator.web.app import WebApp, WebRequest
 from tests.support.fakes.clock import FakeClock
@@ -83,3 +85,16 @@ def test_each_problem_of_the_account_is_counted_whatever_its_other_views(kind):
     assert counts == {kind.name: 2}
     assert (CAUSE in page) == (View.PAGE in kind.views)
     assert (kind.title in status) == (View.SYSTEMD in kind.views)
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_shown"),
+    [({"show_account": False}, False), ({}, True), ({"listen": "0.0.0.0:9464"}, True)],
+)
+def test_only_show_account_removes_the_balance_from_the_metrics(settings, is_shown):
+    clock = FakeClock(NOW)
+    state = fleet(0).state(clock, credit=CreditBalance(NOW, 4321.0))
+    state.config.http = HttpConfig.model_validate(settings)
+    web = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=True)
+    metrics = web.respond(WebRequest("GET", "/metrics", "", "localhost")).body
+    assert (b"_dollars 4321" in metrics) == is_shown
