@@ -67,7 +67,9 @@ def test_a_requested_rotation_happens_once() -> None:
     assert second != first
     assert report.snapshot is not None
     baseline = RequestBaseline(served_hash=first)
-    assert report.snapshot.request == OperatorRequest(baseline=baseline, published_keys=1)
+    assert report.snapshot.request == OperatorRequest(
+        baseline=baseline, published_keys=(harness.served_hash(),)
+    )
     harness.run(request=report.snapshot.request)
     assert harness.served_hash() == second
 
