@@ -39,7 +39,7 @@ def may_have_lost_predecessor(snapshot: Snapshot) -> bool:
 def is_routine_rotation(snapshot: Snapshot, reason: Reason) -> bool:
     """Return whether a rotation can wait, because it replaces a key that works and has not leaked."""
     served = snapshot.ledger.served
-    if reason is not Reason.REQUESTED or served is None:
+    if reason not in (Reason.REQUESTED, Reason.DEFERRED) or served is None:
         return reason in SCHEDULED_REASONS
     # A request has this reason even if the served key is rejected. A key that was not looked up yet
     # holds nothing, because the planner looks it up and asks again before it rotates.

@@ -29,8 +29,9 @@ class MarkCompromised(Frozen):
         With `all_keys`, the retiring keys are flagged too. They become due for immediate removal.
         A key left behind at a former path is not flagged.
         """
-        if ledger.served is not None:
-            ledger = replace(ledger, served=replace(ledger.served, compromised=True))
+        if ledger.served is not None:  # A leaked key is replaced anyway, and is never enabled.
+            served = replace(ledger.served, compromised=True, deferred_rotation=None)
+            ledger = replace(ledger, served=served)
         for entry in ledger.retiring if self.all_keys else ():
             ledger = _mark_retiring_key_compromised(ledger, entry)
         return ledger

@@ -45,7 +45,7 @@ def test_rotate_all_names_the_skipped_targets_that_keep_a_key(stand, advance_clo
     run(stand, "customer", "suspend", "acme")
     output = run(stand, "rotate", "--all", "--yes")
     kept = re.search(r"Skipped targets keep their keys: (.+?)\. ", output)
-    assert set(kept[1].split(", ")) == {"shop", "customers/acme"}
+    assert set(kept[1].split(", ")) == {"shop"}
     assert "keep their keys" not in run(stand, "rotate", "--all", "--yes", "--compromised")
 
 
@@ -89,7 +89,7 @@ def test_the_advice_of_retire_revokes_the_key_of_a_held_and_suspended_customer(s
 def test_no_known_key_works_after_the_steps_of_the_manual(stand, advance_clock):
     steps = part("docs/leaked-key.md", "## If a person with access", "\n## ")
     commands = re.findall(r"`rotator ((?:rotate|retire) [^`]+)`", " ".join(steps.split()))
-    if_held, if_skipped = commands  # `keys/test_creators.py` runs the commands of the blocks.
+    (if_held,) = commands  # `keys/test_creators.py` runs the commands of the blocks.
     stand.write(["shop", "search", "capped"], more=GROUP)
     stand.path.write_text(stand.path.read_text() + CAPPED)
     run(stand, "customer", "add", "acme")
@@ -102,8 +102,6 @@ def test_no_known_key_works_after_the_steps_of_the_manual(stand, advance_clock):
 
     run(stand, "rotate", "--all", "--yes")
     run(stand, *if_held.replace("NAME", "shop").split())
-    for name in ("capped", "acme"):
-        run(stand, *if_skipped.replace("NAME", name).split())
     run(stand, "retire", "--all", "--yes")
 
     run(stand, "customer", "resume", "acme")
