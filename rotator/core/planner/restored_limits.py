@@ -26,7 +26,7 @@ def plan_limit_recovery(snapshot: Snapshot) -> Plan | None:
     if target.is_customer or target.key.limit is not None or not target.is_configured:
         return None
     tracked = find_predecessor(snapshot.ledger)
-    if tracked is None or not snapshot.may_read_values or is_emergency(snapshot.request):
+    if tracked is None or not snapshot.may_read_values:
         return None
     key = snapshot.find_key(tracked.hash)
     if key is None or not _is_limit_unexplained(snapshot, tracked, key):
@@ -35,7 +35,8 @@ def plan_limit_recovery(snapshot: Snapshot) -> Plan | None:
     if key.hash in record.lowered:
         return None
     if key.hash not in snapshot.lookups:  # A listing may predate the end of the stop.
-        return Plan(Reason.LIMIT_DIFFERS, needs=(NeedKeyLookup(key.hash),))
+        lookup = Plan(Reason.LIMIT_DIFFERS, needs=(NeedKeyLookup(key.hash),))
+        return None if is_emergency(snapshot.request) else lookup  # The lookup could fail.
     if snapshot.audited_changes is None:
         return Plan(Reason.LIMIT_DIFFERS, needs=(NeedAuditedChanges(),))
     stop = snapshot.audited_changes.stops.get(key.hash)

@@ -49,13 +49,13 @@ class Application:
         self.readings += 1
         return 3600 * (self.readings > 1 and len(self.list_pids()) > self.started)
 
-    def restart(self, script, program=("sh", "-c"), **settings):
+    def restart(self, script, program=("sh", "-c"), file="keys/bot.env", **settings):
         """Run a hook, and return its error or ""."""
         self.readings = 0
         self.started = len(self.list_pids())
         hook = build_hook(HookEvent.PUBLISHED, ("bot",), 60, (*program, script), clock=self)
         try:
-            with_settings(hook, directory=self.directory, **settings).run({}, KEY)
+            with_settings(hook, directory=self.directory, **settings).run({"file": file}, KEY)
         except TransientError as error:
             return str(error)
         return ""
@@ -106,7 +106,7 @@ def test_a_restart_in_the_foreground_fails_and_only_its_latest_process_remains(b
         assert int(re.search(r"process group (\d+)", error)[1]) == os.getpgid(bot.list_pids()[-1])
     (bot.directory / "fixed").touch()
     assert not bot.restart(script)
-    eventually(lambda: not bot.list_running(), "no process outlasts a successful retry")
+    assert bot.list_running() == bot.list_pids()[-1:]  # The script may have found it running.
 
 
 def test_a_retry_finds_the_application_that_it_must_stop(bot):
@@ -131,6 +131,7 @@ def test_a_restart_kills_no_process_of_another_application(bot, tmp_path, monkey
     bot.restart(START)
     monkeypatch.setattr(os, "killpg", lambda *_: pytest.fail("a process was killed"))
     assert "timed out" in Application(tmp_path / "other").restart(START)
+    assert "timed out" in bot.restart(START, file="another-installation/bot.env")
 
 
 def test_a_restart_kills_no_process_that_it_has_put_in_the_background(bot, monkeypatch):

@@ -6,10 +6,12 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import Budget
 from tests.support.daemon.timed_daemon import TimedDaemon
 from tests.support.html_page import Page
 from tests.support.notifications import configure_lists
+from tests.support.scenarios.customers import GROUP
 from tests.support.scenarios.unmanaged import make_key, monitor_unmanaged_keys
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
@@ -130,3 +132,18 @@ def test_ten_workspaces_cost_a_daemon_at_most_ten_requests_an_hour(stand, daemon
         daemon.wait(HOUR)
         counts.append(calls.count("openrouter", path="*/budgets"))
     assert counts[0] == max(counts) == 10
+
+
+@pytest.mark.usefixtures("advance_clock")
+def test_an_unreadable_customer_list_does_not_make_an_experiment_page(stand, receiver, pager):
+    configure(
+        stand, (), f"[notify]\n{configure_lists(stand.folder, to=receiver, urgent=pager)}{GROUP}"
+    )
+    assert stand.call("customer", "add", "acme").exit_code == 0
+    add_workspace(stand, "lab", 15)
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, path="*/data/customers", status=403, count=None)
+    )
+    stand.call("run", "--once")
+    assert SPENT not in str(pager.take())
+    assert SPENT in str(receiver.messages)

@@ -105,3 +105,8 @@ def test_a_key_that_was_disabled_at_its_limit_is_replaced_at_the_reset(stand):
     stand.times.advance(get_limit_period_end("monthly", stand.times()) - stand.times())
     do(stand, "run --once", "run --once")
     assert list_working(stand) == {served(stand)} != {known}
+
+
+def test_a_hold_does_not_leave_a_resumed_customer_with_only_a_retired_key(stand, known):
+    do(stand, f"hold {ACME} --why migration", ROTATE, f"retire {ACME} {known[:12]}", RESUME)
+    assert list_working(stand) == {served(stand)} != {known}

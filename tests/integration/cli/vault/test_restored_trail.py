@@ -179,3 +179,12 @@ def test_a_key_that_was_deleted_in_the_console_is_replaced(stand, damage):
     stand.times.advance(HOUR)
     stand.call("run", "--once")
     assert len(list_working_keys(stand)) == 2
+
+
+def test_an_emergency_before_the_first_run_does_not_inherit_the_lowered_limit(stand, build_shop):
+    shop = build_shop(50)
+    stop_and_restore(shop)
+    run(stand, "rotate", "shop", "--compromised")
+    begin_next_month(stand)
+    shop.run()
+    assert stand.issued()[stand.served("shop")]["limit"] == 50
