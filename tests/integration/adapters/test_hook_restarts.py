@@ -47,7 +47,10 @@ class Application:
     def monotonic(self):
         """As the hook's clock, pass the timeout once the command has started another process."""
         self.readings += 1
-        return 3600 * (self.readings > 1 and len(self.list_pids()) > self.started)
+        return 3600 * self.readings * (len(self.list_pids()) > self.started)
+
+    def sleep(self, _):
+        eventually(lambda: not self.list_running(), "the earlier attempt has ended")
 
     def restart(self, script, program=("sh", "-c"), file="keys/bot.env", **settings):
         """Run a hook, and return its error or ""."""
@@ -106,7 +109,13 @@ def test_a_restart_in_the_foreground_fails_and_only_its_latest_process_remains(b
         assert int(re.search(r"process group (\d+)", error)[1]) == os.getpgid(bot.list_pids()[-1])
     (bot.directory / "fixed").touch()
     assert not bot.restart(script)
-    assert bot.list_running() == bot.list_pids()[-1:]  # The script may have found it running.
+    eventually(lambda: not bot.list_running(), "no process outlasts a successful retry")
+
+
+def test_a_retry_that_finds_the_application_running_does_not_leave_it_dead(bot):
+    script = f'grep -qs sleep "/proc/$(tail -n 1 pids)/cmdline" || {START}'
+    assert all("timed out" in bot.restart(script) for _ in range(2))
+    assert bot.list_running() == bot.list_pids()[1:] != []
 
 
 def test_a_retry_finds_the_application_that_it_must_stop(bot):
