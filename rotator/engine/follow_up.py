@@ -18,8 +18,6 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.request import OperatorRequest, is_emergency
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.incidents import find_incident
-from rotator.core.planner.key_warnings import list_key_warnings
 from rotator.core.planner.rotation import find_predecessor
 from rotator.core.reasons import Reason
 from rotator.core.rules.switching.evidence import list_newer_old_keys
@@ -29,6 +27,8 @@ from rotator.core.rules.switching.losses import (
     check_unused_successor,
     find_key_disabled_in_use,
 )
+from rotator.core.status.incidents import find_incident
+from rotator.core.status.key_warnings import list_key_warnings
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.actions.limits import record_accepted_limits, record_expected_limits

@@ -4,10 +4,10 @@ from collections.abc import Iterable
 
 from rotator.cli.output import FAILURE_COLOR, WARNING_COLOR, is_terminal
 from rotator.core.monitoring.account_problems import AccountProblem, ProblemKind
-from rotator.core.planner.account_stops import mark_account_stops
-from rotator.core.planner.labels import OUTAGE_LABEL, REJECTED_LABEL, SEVERITY_BY_LABEL, list_labels
-from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Severity, TargetState
+from rotator.core.status.account_stops import mark_account_stops
+from rotator.core.status.labels import OUTAGE_LABEL, REJECTED_LABEL, SEVERITY_BY_LABEL, list_labels
+from rotator.core.status.target_status import TargetStatus
 
 _SEVERITY_COLORS = {Severity.ERROR: FAILURE_COLOR, Severity.WARNING: WARNING_COLOR}
 STATE_STYLES = {

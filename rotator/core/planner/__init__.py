@@ -2,5 +2,5 @@
 
 Start with `plan`, which lists the steps in order and explains how concurrent processes are kept
 apart. Most other modules implement one of those steps. `invariants` checks every planned action
-independently, and `status` derives the status that operators see.
+independently.
 """

@@ -6,7 +6,7 @@ from copy import replace
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole, classify_key
-from rotator.core.planner.emergency import is_ledger_stale
+from rotator.core.operations.emergency import is_ledger_stale
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.observation.known_files import read_optional_record

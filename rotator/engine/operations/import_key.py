@@ -2,10 +2,10 @@
 
 from copy import replace
 
+from rotator.core.customers.imported_key import build_import_ledger, has_adopted, has_other_key
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.edits import CreateLedger
 from rotator.core.model.snapshot import ObservedSecret
-from rotator.core.planner.imported_key import build_import_ledger, has_adopted, has_other_key
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt

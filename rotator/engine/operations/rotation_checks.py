@@ -6,7 +6,7 @@ from rotator.core.formatting import format_limit, format_names
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import is_emergency
-from rotator.core.planner.emergency import is_ledger_stale
+from rotator.core.operations.emergency import is_ledger_stale
 from rotator.core.reasons import NON_RETRYABLE, Reason
 from rotator.engine.operations.loop import MIN_RETRY_SECONDS
 from rotator.engine.operations.operation import Operation

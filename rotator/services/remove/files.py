@@ -13,7 +13,7 @@ from rotator.config.targets import HookTable
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import RetiringKey
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.forecast import forecast_next_rotation, preview_key_in_secret
+from rotator.core.previews.forecast import forecast_next_rotation, preview_key_in_secret
 from rotator.core.rules.known_files import list_keys_in_file
 from rotator.core.target import Target
 from rotator.regular_files import is_gone

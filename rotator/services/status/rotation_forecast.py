@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from datetime import date, timedelta
 
 from rotator.config import Config
-from rotator.core.planner.forecast import iter_rotation_days
+from rotator.core.previews.forecast import iter_rotation_days
 from rotator.core.target import AccessState
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.services.common.connection import Caller, open_runtime

@@ -11,8 +11,8 @@ from rotator.core.formatting import format_timestamp
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.actions import Plan
 from rotator.core.planner.plan import plan_target
-from rotator.core.planner.status import TargetStatus, build_target_status
 from rotator.core.reasons import Reason, TargetState
+from rotator.core.status.target_status import TargetStatus, build_target_status
 from rotator.engine.observation.observe import observe
 from rotator.services.status.report import StatusReport, StatusRow
 from tests.support.engine.faults import (

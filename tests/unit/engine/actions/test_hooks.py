@@ -11,8 +11,8 @@ from rotator.cli.commands.plan import describe_next_step
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.plan import plan_target
-from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason
+from rotator.core.status.target_status import build_target_status
 from rotator.core.target import HookEvent, HookInfo, KeySettings
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations.rotate import rotate_key

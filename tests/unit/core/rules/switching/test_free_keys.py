@@ -9,9 +9,9 @@ from rotator.core.ledger.model import RetirementPolicy
 from rotator.core.model.actions import DisableOldKey, Plan
 from rotator.core.model.snapshot import PeerEntry
 from rotator.core.planner.retirement import plan_retirement
-from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.switching.proof_wait import is_awaiting_proof
+from rotator.core.status.target_status import build_target_status
 from tests.support.samples.builders import (
     DAY,
     HOUR,

@@ -12,9 +12,9 @@ from functools import lru_cache
 from rotator.core.model.actions import Finding
 from rotator.core.model.stops import Stop
 from rotator.core.monitoring.account_problems import AccountProblem
-from rotator.core.planner.outages import OutageKind, TargetOutage
-from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason
+from rotator.core.status.outages import OutageKind, TargetOutage
+from rotator.core.status.target_status import TargetStatus
 
 
 def mark_account_stops(

@@ -1,7 +1,7 @@
 """What `rotator check` says about a target whose ledger records no key."""
 
-from rotator.core.planner.key_problems import find_key_problem
-from rotator.core.planner.status import build_target_status
+from rotator.core.status.key_problems import find_key_problem
+from rotator.core.status.target_status import build_target_status
 from rotator.core.target import AccessState
 from tests.support.samples.builders import FOREIGN, ledger, plan, snapshot, target
 from tests.support.tables import cases

@@ -2,8 +2,8 @@
 
 from rotator.core.model.actions import Finding, Plan
 from rotator.core.planner.drift import MISSING_KEY_ADVICE
-from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState
+from rotator.core.status.target_status import TargetStatus
 from rotator.core.target import AccessState
 from rotator.structs import Frozen
 

@@ -19,16 +19,8 @@ from rotator.core.planner.delivery import compute_delivery_retry_time
 from rotator.core.planner.drift import MISSING_KEY_ADVICE
 from rotator.core.planner.findings import collect_standing_findings
 from rotator.core.planner.next_rotation import NextRotation, compute_next_rotation
-from rotator.core.planner.outages import (
-    OutageKind,
-    TargetOutage,
-    describe_paused_lost_keys,
-    leaves_no_usable_key,
-    list_outages,
-)
 from rotator.core.planner.retirement_advice import check_retiring_key
 from rotator.core.planner.rotation import check_overdue, check_unknown_limit
-from rotator.core.planner.waits import find_drain_end
 from rotator.core.reasons import CREATE_REJECTED_REASONS, REJECTING_STATES, Reason, TargetState
 from rotator.core.rules.conditions import (
     check_foreign_value,
@@ -78,6 +70,14 @@ from rotator.core.spending.exemptions import describe_exemption
 from rotator.core.spending.limit_in_force import check_lower_limit
 from rotator.core.spending.reached_limits import build_limit_stop, check_limit_exhausted
 from rotator.core.spending.target_budgets import build_reported_budget, find_configured_limit
+from rotator.core.status.outages import (
+    OutageKind,
+    TargetOutage,
+    describe_paused_lost_keys,
+    leaves_no_usable_key,
+    list_outages,
+)
+from rotator.core.status.waits import find_drain_end
 from rotator.core.target import AccessState, Target
 from rotator.structs import Frozen
 

@@ -9,9 +9,9 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import build_empty_ledger
-from rotator.core.planner.forecast import forecast_next_rotation
 from rotator.core.planner.key_records import build_adopted_key
 from rotator.core.planner.plan import preview_ledger_update
+from rotator.core.previews.forecast import forecast_next_rotation
 
 
 def has_adopted(snapshot: Snapshot, key_hash: str) -> bool:

@@ -12,11 +12,11 @@ from rotator.core.ledger.model import Deactivation, RetirementPolicy
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.planner.next_rotation import compute_next_rotation
 from rotator.core.planner.rotation import check_overdue
-from rotator.core.planner.status import RetiringKeyStatus, TargetStatus, build_target_status
 from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
 from rotator.core.rules.conditions import check_target_held
 from rotator.core.rules.deadline import add_deadline_findings
 from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage
+from rotator.core.status.target_status import RetiringKeyStatus, TargetStatus, build_target_status
 from rotator.core.target import AccessState, DeadlineAction, RotationWindow
 from tests.support.samples.builders import (
     DAY,

@@ -4,8 +4,8 @@ import shlex
 from collections.abc import Iterable
 from copy import replace
 
-from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState
+from rotator.core.status.target_status import TargetStatus
 
 _MAX_NOTIFIED_COMMAND_LENGTH = 700
 """Some destinations split a message after about 1,000 characters, which would cut the command."""

@@ -10,11 +10,11 @@ from rotator.core.model.application_files import ObservedFile
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import PeerEntry
 from rotator.core.planner.delivery import request_old_key_lookups
-from rotator.core.planner.outages import OutageKind, list_outages
 from rotator.core.planner.retirement import plan_retirement
-from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.switching.losses import has_loss_ended
+from rotator.core.status.outages import OutageKind, list_outages
+from rotator.core.status.target_status import build_target_status
 from rotator.core.target import AccessState, KeySettings
 from tests.support.samples.builders import (
     DAY,

@@ -4,9 +4,9 @@ from copy import replace
 
 import pytest
 
-from rotator.core.planner.labels import count_old_keys, get_stage
-from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason
+from rotator.core.status.labels import count_old_keys, get_stage
+from rotator.core.status.target_status import build_target_status
 from tests.support.samples.builders import DAY, HOUR, NOW, plan
 from tests.support.samples.fleets import healthy_snapshot
 

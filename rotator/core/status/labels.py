@@ -6,10 +6,10 @@ from datetime import datetime
 
 from rotator.core.formatting import format_time_until
 from rotator.core.ledger.model import FailureRecord
-from rotator.core.planner.status import RetiringKeyStatus, TargetStatus
 from rotator.core.reasons import SEVERITY_BY_STATE, Reason, Severity, TargetState
 from rotator.core.rules.delivery_retries import advise_delivery
 from rotator.core.rules.drain import RetirementStage
+from rotator.core.status.target_status import RetiringKeyStatus, TargetStatus
 from rotator.core.target import AccessState
 
 OUTAGE_LABEL = "outage"

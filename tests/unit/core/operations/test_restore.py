@@ -9,7 +9,7 @@ from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.ledger.model import AbandonedAttempt, Deactivation, RemovalMode
 from rotator.core.model.application_files import ObservedFile
 from rotator.core.model.snapshot import ObservedLedger, ObservedValue
-from rotator.core.planner.restore import (
+from rotator.core.operations.restore import (
     RestoreAction,
     RestoreDecision,
     RestoreEvidence,

@@ -1,0 +1,1 @@
+"""Predicts what the planner will do, for commands that show it before it happens."""

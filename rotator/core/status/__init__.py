@@ -1,0 +1,1 @@
+"""What operators are told about one target: its status, labels, outages, waits and incidents."""
