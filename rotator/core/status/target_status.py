@@ -368,22 +368,8 @@ def build_target_status(
         _build_retiring_status(snapshot, entry) for entry in (ledger.retiring if ledger else ())
     )
     observed = tuple(_collect_observed_findings(snapshot, plan, retiring, rotation))
-    # Prefer the observed finding for a blocked key. The plan's has the ledger's last use, which may
-    # be older than the listing's.
-    blocked_keys = {finding.key for finding in observed if finding.reason is Reason.BLOCKED}
-    planned = (
-        finding
-        for finding in plan.findings
-        if finding.reason is not Reason.BLOCKED or finding.key not in blocked_keys
-    )
     served_key = snapshot.find_served_key()
-    findings = add_deadline_findings(snapshot, dict.fromkeys((*planned, *observed)))
-    findings = tuple(
-        replace(finding, stop=build_limit_stop(snapshot, finding.reason))
-        if finding.reason is Reason.OVER_LIMIT
-        else finding
-        for finding in findings
-    )
+    findings = _merge_findings(snapshot, plan, observed)
     outages = list_outages(snapshot, findings)
     needs_repair = bool(outages) or any(map(leaves_no_usable_key, findings))
     status = TargetStatus(
@@ -418,6 +404,27 @@ def build_target_status(
         impact = "The application probably still has an old key, which no longer works."
         status = replace(status, consumer_impact=impact)
     return _add_delivery_wait(snapshot, status).with_current_time(snapshot.now)
+
+
+def _merge_findings(
+    snapshot: Snapshot, plan: Plan, observed: tuple[Finding, ...]
+) -> tuple[Finding, ...]:
+    """Return the planned and the observed findings once each, with their deadlines and stops."""
+    # Prefer the observed finding for a blocked key. The plan's has the ledger's last use, which may
+    # be older than the listing's.
+    blocked_keys = {finding.key for finding in observed if finding.reason is Reason.BLOCKED}
+    planned = (
+        finding
+        for finding in plan.findings
+        if finding.reason is not Reason.BLOCKED or finding.key not in blocked_keys
+    )
+    findings = add_deadline_findings(snapshot, dict.fromkeys((*planned, *observed)))
+    return tuple(
+        replace(finding, stop=build_limit_stop(snapshot, finding.reason))
+        if finding.reason is Reason.OVER_LIMIT
+        else finding
+        for finding in findings
+    )
 
 
 def _is_retried(snapshot: Snapshot, failure: FailureRecord, due: RotationDue | None) -> bool:
