@@ -22,18 +22,25 @@ class Versions:
         self._now = now
 
     def read(
-        self, connection: sqlite3.Connection, path: str, version: int | None = None
+        self,
+        connection: sqlite3.Connection,
+        path: str,
+        version: int | None = None,
+        *,
+        with_content: bool = True,
     ) -> LedgerRecord:
         """Return the current version or the given one. A missing one has the number 0.
 
         Neither a missing nor a deleted version has a document. Raises `RejectedError` if the stored
-        version cannot be decoded.
+        version cannot be decoded. Without `with_content`, a valid document is returned empty,
+        because SQLite validates a large one much faster than Python parses it.
         """
         row = connection.execute(
-            "SELECT number, created_at, document FROM versions"
+            "SELECT number, created_at, CASE WHEN NOT ? AND typeof(document) = 'text'"
+            " AND json_valid(document) THEN '{}' ELSE document END FROM versions"
             " WHERE kind = ? AND path = ? AND number = coalesce(?, number)"
             " ORDER BY number DESC LIMIT 1",
-            (self._kind, path, version),
+            (with_content, self._kind, path, version),
         ).fetchone()
         now = self._now().replace(microsecond=0)
         if row is None:
