@@ -7,7 +7,6 @@ within 30 seconds.
 """
 
 import argparse
-import os
 import re
 import statistics
 import subprocess
@@ -21,8 +20,10 @@ from typing import Any
 import httpx
 
 from bench.customers import NEVER_SET
+from bench.rotate import time_command
 from bench.servers import Servers, start_servers
-from bench.sign_up import has_resynced, wait_until
+from bench.sign_up import has_resynced, measure_cpu, wait_until
+from tests.support.paths import ROOT
 
 TOKEN = "the-token-of-the-benchmarks-backend"  # noqa: S105
 SETTINGS = """
@@ -47,7 +48,11 @@ MAX_PAYMENTS_SECONDS = 30
 class Api:
     """A client of a daemon whose customers with an odd number are prepaid."""
 
-    def __init__(self, http: httpx.Client, pid: int) -> None:
+    def __init__(
+        self, http: httpx.Client, pid: int, command: list[str], options: dict[str, Any]
+    ) -> None:
+        self.command = command
+        self.options = options
         self.http = http
         self.pid = pid
         self.retries = 0
@@ -69,25 +74,41 @@ class Api:
         key_hash = self.call("GET", f"/c{number}/key")["key_hash"]
         self.call("POST", f"/c{number}/key/replace", key_hash=key_hash)
 
-    def cpu_seconds(self) -> float:
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
     def measure(self, work: Callable[[], object]) -> tuple[float, float]:
         """Return the daemon's CPU time and the elapsed time."""
-        cpu, started = self.cpu_seconds(), time.perf_counter()
-        work()
-        return self.cpu_seconds() - cpu, time.perf_counter() - started
+        started = time.perf_counter()
+        return measure_cpu(self.pid, work), time.perf_counter() - started
+
+    def measure_route(self, name: str, number: int) -> tuple[float, float]:
+        """Measure one of `ROUTES`, in their order, for a subscriber who has an even number."""
+        NEVER_SET.wait(0 if name.startswith("read") else 2)  # for the default write rate
+        return self.measure(lambda: ROUTES[name](self, number))
+
+
+ROUTES: dict[str, Callable[[Api, int], object]] = {
+    "read a page": lambda api, number: api.call("GET", f"?after=c{number}"),
+    "read a customer": lambda api, number: api.call("GET", f"/c{number}"),
+    "read a key": lambda api, number: api.call("GET", f"/c{number}/key"),
+    "create": lambda api, number: api.call("POST", "", id=f"new-{number}", plan="pro"),
+    "upgrade": lambda api, number: api.call("PATCH", f"/c{number}", plan="team"),
+    "prepaid credit": lambda api, number: api.pay(number + 1, "first"),
+    "pack": lambda api, number: api.pay(number, "first"),
+    "refund": lambda api, number: api.call("POST", f"/c{number}/refunds", id="back", amount_usd=1),
+    "refill": lambda api, number: api.call("POST", f"/c{number}/refills", id="again"),
+    "replace a key": Api.replace_key,
+}
 
 
 @contextmanager
-def run_daemon(servers: Servers, size: int, *, embedded: bool) -> Iterator[Api]:
+def run_daemon(
+    servers: Servers, size: int, *, embedded: bool, source: Path = ROOT
+) -> Iterator[Api]:
     """Give two lists half of the customers each, and run an idle daemon with default settings."""
     command = servers.configure((), embedded=embedded)
     config, log = Path(command[-1]), servers.folder / "daemon.log"
     head = config.read_text()
     environment = servers.environment | {"BENCH_API_TOKEN": TOKEN}
-    options: dict[str, Any] = {"env": environment, "stdout": subprocess.DEVNULL}
+    options: dict[str, Any] = {"env": environment, "cwd": source, "stdout": subprocess.DEVNULL}
     members: list[str] = []
     for half in range(size // 2), range(size // 2, size):
         members.append(f"secret/customers-{half.start}")
@@ -108,34 +129,36 @@ def run_daemon(servers: Servers, size: int, *, embedded: bool) -> Iterator[Api]:
             url = f"http://{re.findall(r'"address":"([^"]+)"', log.read_text())[0]}"
             headers = {"Authorization": f"Bearer {TOKEN}"}
             with httpx.Client(base_url=url, headers=headers, timeout=60) as http:
-                yield Api(http, daemon.pid)
+                yield Api(http, daemon.pid, [*command], options)
         finally:
             daemon.terminate()
 
 
 def measure_routes(api: Api) -> Iterator[str]:
     """Print each route's medians, and yield each limit that is exceeded."""
-    routes: dict[str, Callable[[int], object]] = {
-        "read a page": lambda number: api.call("GET", f"?after=c{number}"),
-        "read a customer": lambda number: api.call("GET", f"/c{number}"),
-        "read a key": lambda number: api.call("GET", f"/c{number}/key"),
-        "create": lambda number: api.call("POST", "", id=f"new-{number}", plan="pro"),
-        "upgrade": lambda number: api.call("PATCH", f"/c{number}", plan="team"),
-        "prepaid credit": lambda number: api.pay(number + 1, "first"),
-        "pack": lambda number: api.pay(number, "first"),
-        "refund": lambda number: api.call("POST", f"/c{number}/refunds", id="back", amount_usd=1),
-        "refill": lambda number: api.call("POST", f"/c{number}/refills", id="again"),
-        "replace a key": api.replace_key,
-    }
-    for name, route in routes.items():
-        times = []
-        for number in range(0, 2 * SAMPLES, 2):
-            NEVER_SET.wait(0 if name.startswith("read") else 2)  # for the default write rate
-            times.append(api.measure(lambda: route(number)))  # noqa: B023
+    for name in ROUTES:
+        times = [api.measure_route(name, 2 * number) for number in range(SAMPLES)]
         cpu, elapsed = map(statistics.median, zip(*times, strict=True))
-        print(f"{name:20}{cpu:8.2f}{elapsed:10.2f}", flush=True)
+        print(f"{name:20}{cpu:8.3f}{elapsed:10.3f}", flush=True)
         if name.startswith("read") and cpu > MAX_READ_SECONDS:
             yield f"to {name} takes more than {MAX_READ_SECONDS} CPU seconds"
+
+
+def measure_commands(api: Api) -> None:
+    """Print the CPU time of `customer credit`, beside that of another change of one customer."""
+    commands = {
+        "customer set": "set c{0} --plan team",
+        "customer credit": "credit c{0} --amount 5 --expires period_end --id command",
+    }
+    for name, arguments in commands.items():
+        times = [
+            time_command(
+                [*api.command, "customer", *arguments.format(number).split()], **api.options
+            )
+            for number in range(2 * SAMPLES, 4 * SAMPLES, 2)
+        ]
+        elapsed, cpu = map(statistics.median, zip(*times, strict=True))
+        print(f"{name:20}{cpu:8.3f}{elapsed:10.3f}", flush=True)
 
 
 def measure_payments(api: Api, size: int) -> Iterator[str]:
@@ -162,6 +185,7 @@ def main() -> None:
     ):
         print(f"{'seconds':20}{'CPU':>8}{'elapsed':>10}")
         failures = [*measure_routes(api), *measure_payments(api, size)]
+        measure_commands(api)
     if failures:
         raise SystemExit("\n".join(failures))
 

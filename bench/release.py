@@ -1,6 +1,6 @@
-"""Compare the CPU time of startup and of `rotate --all` with that of the previous release.
+"""Compare the CPU time of startup, rotations and customers' changes with the previous release's.
 
-python -m bench.release [--only startup|daemon|rotations] [--baseline VERSION] [--runs N]
+python -m bench.release [--only startup|daemon|rotations|sign-up|api] [--baseline VERSION] [--runs N]
 
 Both versions use the installed libraries. Exits with 1 if a ratio is above its limit.
 """
@@ -18,12 +18,15 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from itertools import count
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from packaging.version import Version
 
+from bench import api, sign_up
+from bench.customers import NEVER_SET
 from bench.daemon import (
     STARTUP_TARGETS,
     Duration,
@@ -40,6 +43,7 @@ MAX_RATIO = 1.1
 # A start is so short that shared cores change its CPU time by up to half, so it needs many pairs.
 STARTUP_RUNS = 41
 ROTATION_RUNS = 5
+CHANGE_RUNS = 15
 STARTUP_COMMANDS = (("--help",), ("status",), ("rotate", "app"), ("run", "--once"))
 REJECTION = "rejected by the benchmark"
 
@@ -116,7 +120,7 @@ def print_ratio(label: str, before: Sequence[float], after: Sequence[float]) -> 
     version's own median can instead come from a different phase of the load.
     """
     ratio = median(new / old for old, new in zip(before, after, strict=True))
-    print(f"{label:28}{median(before):10.2f}{median(after):10.2f}{ratio:8.2f}", flush=True)
+    print(f"{label:28}{median(before):10.3f}{median(after):10.3f}{ratio:8.2f}", flush=True)
     return ratio <= MAX_RATIO
 
 
@@ -198,9 +202,54 @@ def compare_rotations(sources: list[Path], target_count: int, runs: int) -> bool
         return compare(f"rotate --all, {target_count} targets", baseline, current, runs)
 
 
+def time_sign_up(backend: sign_up.Backend, numbers: Iterator[int]) -> float:
+    """Return an idle daemon's CPU time for a sign-up through the list."""
+    NEVER_SET.wait(sign_up.IDLE_SECONDS / 2)
+    return sign_up.measure_cpu(backend.daemon_pids[0], partial(backend.sign_up, next(numbers)))
+
+
+def compare_sign_ups(sources: list[Path], size: int, runs: int) -> bool:
+    """Compare a sign-up through the list in Vault, and return whether it is within the limit."""
+    timers: list[Timer] = []
+    with ExitStack() as stack:
+        for source in sources:
+            backend = stack.enter_context(sign_up.start_backend())
+            stack.enter_context(sign_up.run_daemons(backend, source, size, 1))
+            timers.append(partial(time_sign_up, backend, count()))
+        baseline, current = timers
+        return compare(f"sign-up, {size} customers", baseline, current, runs)
+
+
+def time_route(client: api.Api, name: str, numbers: Iterator[int]) -> float:
+    return client.measure_route(name, next(numbers))[0]
+
+
+def compare_routes(sources: list[Path], size: int, runs: int) -> bool:
+    """Compare each route of the customer API. Without a baseline that has it, print only the times."""
+    results = []
+    with ExitStack() as stack:
+        clients = [
+            stack.enter_context(
+                api.run_daemon(
+                    stack.enter_context(start_servers()), size, embedded=False, source=source
+                )
+            )
+            for source in sources
+            if (source / "rotator/web/api").exists()
+        ]
+        for name in api.ROUTES:
+            timers = [partial(time_route, client, name, count(0, 2)) for client in clients]
+            *before, after = run_in_turns(timers, runs)
+            if before:
+                results.append(print_ratio(f"API: {name}", before[0], after))
+            else:
+                print(f"{f'API: {name}':28}{'none':>10}{median(after):10.3f}", flush=True)
+    return all(results)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--only", choices=("startup", "daemon", "rotations"))
+    parser.add_argument("--only", choices=("startup", "daemon", "rotations", "sign-up", "api"))
     parser.add_argument(
         "--baseline",
         choices=[release for release in COMMITS if Version(release) >= Version("0.5.0")],
@@ -208,11 +257,12 @@ def main() -> None:
         help="the release to compare with",
     )
     parser.add_argument("--targets", type=int, default=400, help="for `rotate --all`")
+    parser.add_argument("--customers", type=int, default=1000, help="for sign-ups and the API")
     parser.add_argument("--daemon-targets", type=int, default=STARTUP_TARGETS)
     parser.add_argument(
         "--runs",
         type=int,
-        help=f"default: {STARTUP_RUNS} for each start, and {ROTATION_RUNS} for `rotate --all`",
+        help=f"default: {STARTUP_RUNS} for each start, {CHANGE_RUNS} for sign-ups, and else {ROTATION_RUNS}",
     )
     arguments = parser.parse_args()
     startup_runs, rotation_runs = arguments.runs or STARTUP_RUNS, arguments.runs or ROTATION_RUNS
@@ -231,6 +281,12 @@ def main() -> None:
             results.append(compare_daemon(sources, arguments.daemon_targets, startup_runs))
         if arguments.only in {None, "rotations"}:
             results.append(compare_rotations(sources, arguments.targets, rotation_runs))
+        if arguments.only in {None, "sign-up"}:
+            results.append(
+                compare_sign_ups(sources, arguments.customers, arguments.runs or CHANGE_RUNS)
+            )
+        if arguments.only in {None, "api"}:
+            results.append(compare_routes(sources, arguments.customers, rotation_runs))
     if not all(results):
         sys.exit("a ratio is above its limit")
 

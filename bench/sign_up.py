@@ -1,10 +1,9 @@
 """Measure the time from a backend's write to the customer list until its effect at OpenRouter.
 
-python -m bench.sign_up [--customers 10000] [--replicas 2] [--no-baseline]
+python -m bench.sign_up [--customers 10000] [--replicas 2]
 
 The daemons have default settings and a real Vault. The same run measures the direct call to
-OpenRouter, and 0.8.0, which spaces all writes evenly. It fails if a single change is slower than with
-0.8.0, if six sign-ups take over a fifth of that version's time, or if a customer waits for bulk work.
+OpenRouter. It fails if a customer waits for bulk work.
 A sign-up counts as done once OpenRouter has accepted the key that the backend read from Vault.
 """
 
@@ -20,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from functools import partial
-from itertools import count, cycle
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -28,11 +27,9 @@ import httpx
 
 from bench.customers import NEVER_SET
 from bench.fleet import GROUP, customer_id
-from bench.release import prepare_source, run_in_turns
 from bench.servers import FIELD, Servers
 from rotator.sandbox.openrouter.records import key_hash
 from rotator.sandbox.server import Sandbox
-from tests.compatibility.history import unpack
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
@@ -47,10 +44,6 @@ allowances = {{ env = "BENCH_VAULT_TOKEN" }}
 """
 SAMPLES = 5
 """The default safeguard would defer a sixth suspension in a list of 50 customers."""
-BASELINE = "0.8.0"
-MAX_BURST_RATIO = 0.2
-RESOLUTION_SECONDS = 0.025
-"""A waiting request checks for its result every 0.02 seconds, so a smaller difference is chance."""
 WRITES_PER_MINUTE = 30
 PENDING_CHANGES = 200
 MAX_WRITES_AHEAD = 3
@@ -72,6 +65,14 @@ def measure(work: Callable[[], object]) -> float:
     return time.perf_counter() - started
 
 
+def measure_cpu(pid: int, work: Callable[[], object]) -> float:
+    """Return the CPU time that all threads of a process use during the work."""
+    clock = ~pid << 3 | 2  # Linux's id of that process's CPU clock, as from clock_getcpuclockid.
+    started = time.clock_gettime(clock)
+    work()
+    return time.clock_gettime(clock) - started
+
+
 class Backend:
     """A sign-up service, with its Vault and its simulated OpenRouter account."""
 
@@ -81,6 +82,7 @@ class Backend:
         self.http = http
         self.authorization = f"Bearer {sandbox.management_key}"
         self.daemon_addresses: Iterator[str] = iter(())
+        self.daemon_pids: list[int] = []
 
     def call_vault(self, method: str, path: str, data: object = None) -> Any:
         """Return the response's data, or None if the secret does not exist."""
@@ -209,6 +211,7 @@ def run_daemons(backend: Backend, source: Path, size: int, replicas: int) -> Ite
                     subprocess.Popen([*command, "run"], stderr=stderr, **options)
                 )
             stack.callback(daemon.terminate)
+            backend.daemon_pids.append(daemon.pid)
             wait_until(partial(has_resynced, log), 0.5)
             addresses += re.findall(r'"address":"([^"]+)"', log.read_text())[:1]
         backend.daemon_addresses = cycle(addresses)
@@ -219,28 +222,20 @@ def has_resynced(log: Path) -> bool:
     return '"listed":' in log.read_text()
 
 
-def measure_when_idle(change: Callable[[int], None], numbers: Iterator[int]) -> float:
+def measure_when_idle(change: Callable[[int], None], number: int) -> float:
     NEVER_SET.wait(IDLE_SECONDS)
-    return measure(partial(change, next(numbers)))
+    return measure(partial(change, number))
 
 
-def measure_daemons(sources: list[Path], size: int, replicas: int) -> list[list[float]]:
-    """Return each version's medians of the three changes, and its time for six sign-ups at once."""
-    with ExitStack() as stack:
-        backends = [stack.enter_context(start_backend()) for _ in sources]
-        for backend, source in zip(backends, sources, strict=True):
-            stack.enter_context(run_daemons(backend, source, size, replicas))
-        columns = []
-        for changes in (
-            [backend.sign_up for backend in backends],
-            [backend.upgrade for backend in backends],
-            [partial(backend.stop, "suspended") for backend in backends],
-        ):
-            timers = [partial(measure_when_idle, change, count()) for change in changes]
-            columns.append(list(map(statistics.median, run_in_turns(timers, SAMPLES))))
+def measure_daemons(size: int, replicas: int) -> list[float]:
+    """Return the medians of the three changes, and the time for six sign-ups at once."""
+    with start_backend() as backend, run_daemons(backend, ROOT, size, replicas):
+        medians = [
+            statistics.median(measure_when_idle(change, number) for number in range(SAMPLES))
+            for change in (backend.sign_up, backend.upgrade, partial(backend.stop, "suspended"))
+        ]
         NEVER_SET.wait(6 * IDLE_SECONDS)  # The minute must have room for six writes.
-        columns.append([measure(backend.sign_up_six) for backend in backends])
-    return [list(row) for row in zip(*columns, strict=True)]
+        return [*medians, measure(backend.sign_up_six)]
 
 
 def count_writes_ahead() -> list[int]:
@@ -258,17 +253,6 @@ def count_writes_ahead() -> list[int]:
 
         with ThreadPoolExecutor(2) as pool:
             return list(pool.map(count_during, (backend.sign_up, partial(backend.stop, "ended"))))
-
-
-def compare(current: list[float], baseline: list[float]) -> Iterator[str]:
-    """Print the baseline and the ratios, and yield each limit that is exceeded."""
-    pairs = list(zip(current, baseline, strict=True))
-    print_row("0.8.0", baseline)
-    print_row("ratio", [seconds / before for seconds, before in pairs])
-    if any(seconds > before + RESOLUTION_SECONDS for seconds, before in pairs[:-1]):
-        yield "a single change is slower than with 0.8.0"
-    if current[-1] > MAX_BURST_RATIO * baseline[-1]:
-        yield f"six sign-ups took more than {MAX_BURST_RATIO} times as long as with 0.8.0"
 
 
 def measure_direct_calls() -> list[float]:
@@ -292,28 +276,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--customers", type=int, default=100)
     parser.add_argument("--replicas", type=int, default=1)
-    parser.add_argument("--no-baseline", action="store_true", help="do not measure 0.8.0")
     arguments = parser.parse_args()
     size = arguments.customers
     columns = ("sign-up", "upgrade", "suspension", "six sign-ups")
     print(f"{'seconds':12}" + "".join(f"{column:>14}" for column in columns))
     print_row("direct call", measure_direct_calls())
-    with tempfile.TemporaryDirectory() as folder:
-        sources = [prepare_source(ROOT)]
-        if not arguments.no_baseline:
-            sources.append(prepare_source(unpack(BASELINE, Path(folder))))
-        current, *baselines = measure_daemons(sources, size, arguments.replicas)
-    print_row("rotator", current)
-    failures = list(compare(current, baselines[0])) if baselines else []
+    print_row("rotator", measure_daemons(size, arguments.replicas))
     sign_up, cancellation = count_writes_ahead()
     print(
         f"of {PENDING_CHANGES} pending limit changes, a sign-up waited for {sign_up}, "
         f"and a cancellation for {cancellation}"
     )
     if max(sign_up, cancellation) + 1 > MAX_WRITES_AHEAD:  # One also waits for the other.
-        failures.append(f"a customer waited for more than {MAX_WRITES_AHEAD} other writes")
-    if failures:
-        raise SystemExit("\n".join(failures))
+        raise SystemExit(f"a customer waited for more than {MAX_WRITES_AHEAD} other writes")
 
 
 if __name__ == "__main__":
