@@ -166,7 +166,7 @@ def record_backup_page() -> dict[str, str]:
         terminal.run("rotator customer suspend acme")
         terminal.run("rotator customer add beta")
         (store / "rotator.db").write_bytes(b"damaged" * 1000)
-        output["damaged"] = terminal.show("rotator status", code=1)
+        terminal.run("rotator status", code=1)
         output["restore"] = terminal.run(restore, code=3)
 
         terminal.run(f"STORE={store}\n{move_aside}")
