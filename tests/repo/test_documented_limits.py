@@ -61,7 +61,7 @@ CONSTANTS = {
     "output of a hook": "rotator.adapters.hooks.command._MAX_OUTPUT_BYTES",
     "keys in a file that `add` reads": "rotator.services.add.key_files._MAX_KEYS_IN_FILE",
     "`--push` or `--restart` command of `add`": "rotator.services.hook_analysis.command_limits._MAX_CHARS",
-    "nested command substitutions in that command": "rotator.services.hook_analysis.command_limits._MAX_NESTING",
+    "nested command substitutions in a `--push` or `--restart` command": "rotator.services.hook_analysis.command_limits._MAX_NESTING",
     "connections to the daemon's HTTP server": "rotator.web.server.MAX_CONNECTIONS",
     "duration of such a connection": "rotator.web.server.MAX_CONNECTION_SECONDS",
     "URL and headers of an HTTP request": "h11._connection.DEFAULT_MAX_INCOMPLETE_EVENT_SIZE",
@@ -81,6 +81,7 @@ def limit_in_code(constant: str) -> float:
 def test_every_documented_limit_equals_its_constant() -> None:
     page = PAGE.read_text(encoding="utf-8")
     page += part("contributing/performance.md", "## Internal bounds\n", "\n## ")
+    page += part("contributing/design-decisions.md", "## Bounds that ordinary use ", "\n## ")
     rows = re.findall(r"^\| (.+?) \| \$?([\d,.]+) ?(\w*) \|", page, re.MULTILINE)
     documented = {
         description: float(number.replace(",", "")) * UNITS.get(unit, 1)

@@ -56,6 +56,7 @@ def test_fields_that_no_page_documents_are_detected(tmp_path: Path) -> None:
 
 def test_every_environment_variable_is_listed() -> None:
     documented = first_column(part("docs/configuration.md", "## Environment variables\n", "\n## "))
+    documented |= first_column(part("contributing/architecture.md", "| variable | purpose |"))
     # These modules name the variables of the programs that rotator starts, and not its own.
     others = {"hooks", "scheduler", "hook_analysis"}
     modules = (path for path in product_files() if not others & {*path.parts})

@@ -182,15 +182,12 @@ def record_troubleshooting_page() -> dict[str, str]:
         deployed = file.read_text()
         terminal.run("rotator rotate billing")
         file.write_text(deployed)
-        not_switched = [
-            terminal.show("rotator status", code=3),
-            terminal.show("rotator deliver billing"),
-        ]
+        terminal.run("rotator status", code=3)
+        terminal.run("rotator deliver billing")
 
         served = Secret(file.read_text()).extract_key().sha256()
         sandbox.account.set_disabled(served, disabled=True)
-        rejected = terminal.show("rotator check billing", code=3)
-        return {"rejected": rejected, "not-switched": "\n".join(not_switched)}
+        return {"rejected": terminal.show("rotator check billing", code=3)}
 
 
 RECORDERS = {

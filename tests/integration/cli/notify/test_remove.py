@@ -32,7 +32,9 @@ def test_the_documented_commands_undo_the_setup(embedded, machine, notify, recei
     for scheme in ("json", "form"):
         notify("add", "--yes", stdin=receiver.url(scheme))
     embedded.call("service", "install", "--yes", "--ping", receiver.url("http"))
-    (block,) = blocks("monitoring.md", "Remove a destination")
+    block = "".join(
+        blocks("cli.md", "rotator notify list") + blocks("cli.md", "rotator notify remove")
+    )
     listing, second, ping = (line.split()[2:] for line in block.splitlines())
 
     listed = notify(*listing)
