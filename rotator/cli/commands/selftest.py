@@ -271,7 +271,7 @@ def _print_unchecked(report: SelftestReport, options: SelftestOptions, *, verbos
     if skipped and not verbose:
         echo(f"Skipped (--verbose says why): {', '.join(skipped)}.")
     echo(
-        "Not tested: three manual checks (see `rotator docs selftest`), and changes to guardrails, "
+        "Not tested: four manual checks (see `rotator docs selftest`), and changes to guardrails, "
         f"policies and allowlists{':' if verbose else '.'}"
     )
     for route in UNTRIED_WRITE_ROUTES if verbose else ():
