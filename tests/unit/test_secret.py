@@ -2,12 +2,16 @@
 
 import copy
 import hashlib
+import importlib
 import pickle
 from collections.abc import Callable
 
 import pytest
+from msgspec import Struct
+from rich.pretty import pretty_repr
 
-from rotator.secret import Secret, SecretFields
+from rotator.secret import MaskedValue, Secret, SecretFields
+from tests.support.paths import ROOT
 
 PLAIN = "sk-or-v1-CANARY0123456789"
 HOLDERS = [Secret(PLAIN), SecretFields({"KEY": PLAIN, "url": "x"})]
@@ -23,6 +27,7 @@ HOLDERS = [Secret(PLAIN), SecretFields({"KEY": PLAIN, "url": "x"})]
         "{!r:>40}".format,
         "%s".__mod__,
         lambda secret: f"{secret:>30}",
+        pretty_repr,
         ascii,
     ],
 )
@@ -41,6 +46,22 @@ def test_a_secret_cannot_be_compared_hashed_or_copied(
     with pytest.raises(TypeError) as refusal:
         asked(holder)
     assert "CANARY" not in str(refusal.value)
+
+
+def list_subclasses(base: type) -> list[type]:
+    return [cls for child in base.__subclasses__() for cls in (child, *list_subclasses(child))]
+
+
+def test_every_masked_struct_hides_its_fields() -> None:
+    for path in (ROOT / "rotator").rglob("*.py"):
+        if b"MaskedValue" in path.read_bytes():
+            importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
+    structs = [cls for cls in list_subclasses(MaskedValue) if issubclass(cls, Struct)]
+    assert "LedgerRecord" in {cls.__name__ for cls in structs}
+    for cls in structs:
+        value = cls(**dict.fromkeys(cls.__struct_fields__, PLAIN))
+        for printed in (repr, str, format, pretty_repr):
+            assert PLAIN not in printed(value), cls
 
 
 def test_a_digest_is_the_sha_256_of_the_text_in_utf_8() -> None:
