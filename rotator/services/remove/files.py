@@ -91,9 +91,8 @@ def remove_file(
                 text = toml_edit.remove_table(text, ("hook", index))
                 removed.append(editor.describe_hook(hook))
         text = _remove_from_files(text, config.targets.index(target), spellings)
-    has_hook = sum(target.name in hook.targets and not hook.at for hook in config.hooks) > len(
-        removed
-    )
+    key_hooks = (hook for hook in config.hooks if not hook.is_for_thresholds)
+    has_hook = sum(target.name in hook.targets for hook in key_hooks) > len(removed)
     return text, FileRemoval(
         replace(target, files=remaining),
         spellings[0],
