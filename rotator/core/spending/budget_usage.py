@@ -9,13 +9,12 @@ from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.spending.exemptions import (
+    build_unenforced_budget,
     describe_exemption,
-    find_unenforced_keys,
     is_shared_without_limit,
 )
 from rotator.core.spending.remainders import find_pending_remainder
 from rotator.core.spending.target_budgets import (
-    build_new_key_budget,
     build_reported_budget,
     compute_lifetime_spending,
     find_shared_console_limit,
@@ -111,9 +110,7 @@ def compute_limit_usage(snapshot: Snapshot, lifetime_spent: float | None = None)
     can_spend = remaining > 0
     if budget is not None and not is_shared_without_limit(snapshot):
         remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
-    exempt = find_unenforced_keys(snapshot)
-    terms = key or (snapshot.served.terms if snapshot.served else None)
-    unenforced = build_new_key_budget(snapshot, terms, exempt) if exempt else None
+    unenforced = build_unenforced_budget(snapshot)
     budget = unenforced or budget
     configured = snapshot.target.key.limit
     if budget is None or budget.limit_amount == inf:

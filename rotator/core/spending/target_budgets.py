@@ -83,6 +83,11 @@ def build_enforced_budget(snapshot: Snapshot) -> Budget | None:
     return build_budget(snapshot, limit, ()) if limit else None
 
 
+def build_configured_budget(snapshot: Snapshot) -> Budget | None:
+    """Return the enforced budget if `key.limit` sets it, and not the console or a guardrail."""
+    return None if snapshot.target.key.limit is None else build_enforced_budget(snapshot)
+
+
 def build_new_key_budget(
     snapshot: Snapshot,
     inherit_from: IssuedKey | KeyTerms | None,
