@@ -27,7 +27,7 @@ from rotator.core.rules.conditions import (
     check_key_served_twice,
     check_renewal_held,
 )
-from rotator.core.rules.deadline import CLOSED_WINDOW_CAUSE, add_deadline_findings
+from rotator.core.rules.deadline import add_deadline_findings
 from rotator.core.rules.delivery_retries import (
     advise_delivery,
     check_delivery_retries,
@@ -234,11 +234,9 @@ class TargetStatus(Frozen):
     def displayed_findings(self) -> tuple[Finding, ...]:
         """The findings to display, an outage first, without repeating the failure or a remedy."""
         redundant = {Reason.BACKING_OFF} if self.failure is not None else set()
-        remedies = {finding.detail for finding in self.rejections}
+        explained = {finding.cause for finding in self.rejections}
         findings = (
-            replace(finding, detail="")
-            if finding.reason is Reason.LIMIT_UNKNOWN and finding.detail in remedies
-            else finding
+            replace(finding, detail="") if finding.reason in explained else finding
             for finding in self.findings
             # An old key's findings assume that the key still works.
             if finding.reason not in redundant and finding.key not in self.old_key_outages
@@ -249,7 +247,7 @@ class TargetStatus(Frozen):
     def _reword_wait_for_retry(self, finding: Finding) -> Finding:
         """Avoid suggesting a use of a key that waits for its turn. Scripts keep the code `blocked`."""
         is_only_late = finding.reason is Reason.BLOCKED and finding.is_expected
-        if self.failure is None or not is_only_late or finding.detail == CLOSED_WINDOW_CAUSE:
+        if self.failure is None or not is_only_late or finding.cause is Reason.NOT_DUE:
             return finding
         return replace(finding, reason=Reason.BACKING_OFF)
 
@@ -527,10 +525,11 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
     if cause is Reason.WRONG_ACCOUNT or (cause is Reason.GONE and is_hidden):
         yield Finding(Reason.WRONG_ACCOUNT, MISSING_KEY_ADVICE, served.hash)
     elif cause is not None:
-        detail = _advise_rotation(snapshot, "To replace the served key now")
+        detail, blocker = _advise_rotation(snapshot, "To replace the served key now")
         if snapshot.ledger.serves_put_back_key:
             detail = f"It is an old key that was written back into {target.secret}. {detail}"
-        yield Finding(cause, detail, served.hash)
+            blocker = None
+        yield Finding(cause, detail, served.hash, cause=blocker)
 
 
 def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
@@ -545,23 +544,25 @@ def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
     last_retired = ledger.find_last_retired_key()
     why = last_retired.why if last_retired is not None else None
     if why is Reason.WITHDRAWN and target.is_configured and snapshot.access is AccessState.ACTIVE:
-        yield check_other_fields(snapshot) or Finding(
-            why, _advise_rotation(snapshot, "To create a new key now")
-        )
+        detail, blocker = _advise_rotation(snapshot, "To create a new key now")
+        yield check_other_fields(snapshot) or Finding(why, detail, cause=blocker)
 
 
-def _advise_rotation(snapshot: Snapshot, purpose: str) -> str:
-    """Return how to give the target a new key, beginning with what a rotation is known to need."""
+def _advise_rotation(snapshot: Snapshot, purpose: str) -> tuple[str, Reason | None]:
+    """Return how to give the target a new key, and the code of a finding that has the same advice."""
     if unknown_limit := check_unknown_limit(snapshot):
-        return unknown_limit.detail
-    command = f"`rotator rotate {snapshot.target.name}`"
+        return unknown_limit.detail, unknown_limit.reason
     failure = snapshot.ledger.failure
     if failure is not None and failure.reason in (Reason.MINT_REFUSED, Reason.UNAUTHORISED):
-        return f"Its replacement was rejected: {failure.detail.rstrip('.')}. Fix that, and then run {command}."
-    if snapshot.ledger.hold is not None:
+        advice = (
+            f"Its replacement was rejected: {failure.detail.rstrip('.')}. Fix that, and then run"
+        )
+    elif snapshot.ledger.hold is not None:
         # The hold may be an emergency stop, which a rotation would end.
-        return f"The target is on hold, so check the hold's reason first. {purpose}, run {command}."
-    return f"{purpose}, run {command}."
+        advice = f"The target is on hold, so check the hold's reason first. {purpose}, run"
+    else:
+        advice = f"{purpose}, run"
+    return f"{advice} `rotator rotate {snapshot.target.name}`.", None
 
 
 def _build_retiring_status(snapshot: Snapshot, entry: RetiringKey) -> RetiringKeyStatus:
