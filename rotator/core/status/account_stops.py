@@ -26,7 +26,9 @@ def mark_account_stops(
     if not findings:
         return status
     impact = "The served key's paid requests are rejected."
-    status = replace(status, findings=(*status.findings, *findings), consumer_impact=impact)
+    status = replace(
+        status, findings=(*status.findings, *findings), impact=impact, impact_advice=""
+    )
     has_spent_budget = any(finding.reason is Reason.BUDGET_SPENT for finding in findings)
     if has_spent_budget and not target.is_customer and target.key.is_spent_limit_outage:
         outage = TargetOutage(OutageKind.BUDGET_SPENT, Reason.BUDGET_SPENT)

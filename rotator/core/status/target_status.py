@@ -156,13 +156,15 @@ class TargetStatus(Frozen):
         claim_expires_at: when any process may recover that claim, by the store's clock.
         limit: the configured spending limit, or else the served key's own limit.
         exemption: says that a key is exempt from the limit and what ends that, or is "".
-        consumer_impact: one sentence on whether applications have a working key, as far as known.
+        impact: one sentence on whether applications have a working key, as far as known.
+        impact_advice: the next step that follows `impact`, or "".
         failure: the current failure, or None.
         is_retry_held: whether the hold stops the retries of that failure.
         is_retried: whether the failed work is tried again. A command's rotation is not.
         findings: the conditions to report to operators.
         failure_effects: the findings that only follow from a failed delivery, each with the text
             that it adds to a description of that failure.
+        effects_advice: the next step that follows those texts, or "".
         observed_at: when the target was observed, or None if it was not.
         sibling_ledgers: a customer's ledgers in other groups that use the same field.
         next_rotation: the due time together with its blocker, or None if none is scheduled.
@@ -181,7 +183,8 @@ class TargetStatus(Frozen):
     claim: Claim | None = None
     claim_expires_at: datetime | None = None
     limit: KeyLimit | None = None
-    consumer_impact: str = "The value in the secret is unchanged."
+    impact: str = "The value in the secret is unchanged."
+    impact_advice: str = ""
     failure: FailureRecord | None = None
     findings: tuple[Finding, ...] = ()
     observed_at: datetime | None = None
@@ -189,11 +192,17 @@ class TargetStatus(Frozen):
     sibling_ledgers: tuple[Ledger, ...] = ()
     is_retry_held: bool = False
     failure_effects: tuple[tuple[Finding, str], ...] = ()
+    effects_advice: str = ""
     is_retried: bool = True
     exemption: str = ""
     next_rotation: NextRotation | None = None
     outages: tuple[TargetOutage, ...] = ()
     lost_key_warnings: Mapping[str, str] = frozendict()
+
+    @property
+    def consumer_impact(self) -> str:
+        """The impact on applications, followed by any advice."""
+        return f"{self.impact} {self.impact_advice}".rstrip()
 
     def has_outage(self, *kinds: OutageKind) -> bool:
         return any(outage.kind in kinds for outage in self.outages)
@@ -370,6 +379,7 @@ def build_target_status(
     findings = _merge_findings(snapshot, plan, observed)
     outages = list_outages(snapshot, findings)
     needs_repair = bool(outages) or any(map(leaves_no_usable_key, findings))
+    impact, impact_advice = _describe_consumer_impact(snapshot, outages)
     status = TargetStatus(
         target=replace(snapshot.target, access=snapshot.access),
         state=state,
@@ -384,7 +394,8 @@ def build_target_status(
         claim_expires_at=observed_ledger.claim_expires_at() if snapshot.claim is not None else None,
         limit=_get_effective_limit(snapshot),
         exemption=describe_exemption(snapshot),
-        consumer_impact=_describe_consumer_impact(snapshot, outages),
+        impact=impact,
+        impact_advice=impact_advice,
         failure=failure,
         is_retried=failure is None or needs_repair or _is_retried(snapshot, failure, due),
         findings=findings,
@@ -398,10 +409,11 @@ def build_target_status(
         if served_key is not None
         else None,
     )
+    status = _add_delivery_wait(snapshot, status)
     if status.old_key_outages:
         impact = "The application probably still has an old key, which no longer works."
-        status = replace(status, consumer_impact=impact)
-    return _add_delivery_wait(snapshot, status).with_current_time(snapshot.now)
+        status = replace(status, impact=impact, impact_advice="")
+    return status.with_current_time(snapshot.now)
 
 
 def _merge_findings(
@@ -443,10 +455,12 @@ def _add_delivery_wait(snapshot: Snapshot, status: TargetStatus) -> TargetStatus
         return status
     next_try = compute_delivery_retry_time(snapshot) or failure.next_try
     slow_retries = check_delivery_retries(snapshot)
+    needs_advice = slow_retries is not None and not status.impact_advice
     return replace(
         status,
         state=TargetState.ATTENTION if slow_retries else status.state,
         failure_effects=tuple(_list_failure_effects(snapshot, status.findings, slow_retries)),
+        effects_advice=advise_delivery(snapshot.target.name) if needs_advice else "",
         failure=replace(failure, next_try=next_try),
         is_retry_held=is_retry_held(snapshot),
     )
@@ -462,11 +476,7 @@ def _list_failure_effects(
             is_about_old_key = served is None or finding.key != served.hash
             yield finding, _OLD_KEYS_KEPT if is_about_old_key else finding.detail
     if slow_retries is not None:
-        text = describe_slow_retries(snapshot)
-        advice = advise_delivery(snapshot.target.name)
-        if advice in _describe_consumer_impact(snapshot):
-            text = text.removesuffix(f" {advice}")
-        yield slow_retries, text
+        yield slow_retries, describe_slow_retries(snapshot)
 
 
 def _collect_observed_findings(
@@ -626,8 +636,20 @@ def _get_effective_limit(snapshot: Snapshot) -> KeyLimit | None:
     return budget.limit if budget is not None else None
 
 
-def _describe_consumer_impact(snapshot: Snapshot, outages: Collection[TargetOutage] = ()) -> str:
-    """Return whether applications have a working key, as a sentence to show beside a failure."""
+def _describe_consumer_impact(
+    snapshot: Snapshot, outages: Collection[TargetOutage]
+) -> tuple[str, str]:
+    """Return a sentence on whether applications have a working key, and the advice or ""."""
+    if impact := _describe_missing_key(snapshot) or _describe_rejected_key(snapshot):
+        return impact, ""
+    if describe_failure_after_revocation(snapshot):
+        impact = "An application may still have a revoked key, so its requests may be rejected."
+        return impact, advise_delivery(snapshot.target.name)
+    return _describe_working_key(snapshot, outages), ""
+
+
+def _describe_missing_key(snapshot: Snapshot) -> str:
+    """Return the impact if the target serves no key that is meant to work, or else ""."""
     ledger = snapshot.observed_ledger.ledger
     if ledger is None:
         return "The value in the secret is unchanged."
@@ -654,19 +676,20 @@ def _describe_consumer_impact(snapshot: Snapshot, outages: Collection[TargetOuta
         return "The served key is compromised and may still work: run `rotator leaked` to revoke it now."
     if not snapshot.secret.live:
         return "The secret is deleted, so applications get no key."
-    return _describe_served_key(snapshot, ledger.served, outages)
+    return ""
 
 
-def _describe_served_key(
-    snapshot: Snapshot, served: ServedKey, outages: Collection[TargetOutage]
-) -> str:
-    """Return whether requests succeed with a key that is meant to work."""
-    ledger = snapshot.ledger
+def _find_served_expiry(snapshot: Snapshot) -> datetime | None:
     key = snapshot.find_served_key()  # It may have got an expiry that the ledger lacks.
-    expires_at = (key.expires_at if key is not None else None) or served.expires_at
+    return (key and key.expires_at) or (snapshot.served and snapshot.served.expires_at) or None
+
+
+def _describe_rejected_key(snapshot: Snapshot) -> str:
+    """Return the impact if OpenRouter rejects a key that is meant to work, or else ""."""
+    ledger = snapshot.ledger
     for rejection in _check_served_key_rejected(snapshot):
         problem = (
-            f"expired at {format_timestamp(expires_at)}"
+            f"expired at {format_timestamp(_find_served_expiry(snapshot))}"
             if rejection.reason is Reason.EXPIRED
             else "does not work"
         )
@@ -674,15 +697,16 @@ def _describe_served_key(
         return rejection.reason.meaning if rejection.reason is Reason.WRONG_ACCOUNT else impact
     if ledger.failure is not None and ledger.failure.reason is Reason.OUTAGE:
         return "The served key is unchanged, but OpenRouter did not accept it either."
-    if describe_failure_after_revocation(snapshot):
-        return (
-            "An application may still have a revoked key, so its requests may be rejected. "
-            f"{advise_delivery(snapshot.target.name)}"
-        )
+    return ""
+
+
+def _describe_working_key(snapshot: Snapshot, outages: Collection[TargetOutage]) -> str:
+    """Return whether requests succeed although the served key is valid."""
     if limit := check_limit_exhausted(snapshot):
         return limit.reason.meaning
     if causes := ", ".join(outage.kind.value for outage in outages):
         return f"Applications' requests are probably rejected: {causes}."
+    expires_at = _find_served_expiry(snapshot)
     until = (
         f" until {format_timestamp(expires_at)}, when it expires" if expires_at is not None else ""
     )

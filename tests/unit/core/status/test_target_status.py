@@ -168,7 +168,7 @@ def test_all_that_is_remembered_of_a_target_is_shown() -> None:
         claim=claim(),
         claim_expires_at=NOW - HOUR + SETTINGS.claim_timeout,
         limit=None,
-        consumer_impact=f"The served key keeps working until {format_timestamp(ends)}, when it expires.",
+        impact=f"The served key keeps working until {format_timestamp(ends)}, when it expires.",
         failure=FAILURE,
         findings=(*plan(observed).findings, check_target_held(observed)),
         observed_at=NOW,
