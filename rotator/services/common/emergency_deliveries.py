@@ -56,8 +56,16 @@ class EmergencyDeliveries:
                 result = self._latest[outcome.name].result()
                 details = dict.fromkeys(filter(None, (outcome.detail, result.detail)))
                 is_cut_off = outcome.is_success and outcome.old is not None
-                delivery = result.delivery and replace(result.delivery, is_cut_off=is_cut_off)
-                outcome = replace(outcome, delivery=delivery, detail=" ".join(details))
+                late = (
+                    "" if result.detail == outcome.detail else result.brief_detail or result.detail
+                )
+                delivery = result.delivery and replace(
+                    result.delivery, is_cut_off=is_cut_off, late_detail=late
+                )
+                brief = "" if outcome.detail else result.brief_detail
+                outcome = replace(
+                    outcome, delivery=delivery, detail=" ".join(details), brief_detail=brief
+                )
             return replace(outcome, elsewhere=tuple(map(add_delivery, outcome.elsewhere)))
 
         return tuple(map(add_delivery, outcomes))
@@ -73,4 +81,4 @@ class EmergencyDeliveries:
         if earlier is not None and earlier.result().new == outcome.new:
             return earlier.result()
         operation = self._caller.start_operation(self._context, target, _TIMEOUT_SECONDS)
-        return finish_emergency(operation, replace(outcome, detail=""))
+        return finish_emergency(operation, outcome)

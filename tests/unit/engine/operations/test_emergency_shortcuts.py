@@ -96,13 +96,13 @@ def test_only_an_emergency_that_has_waited_for_a_claim_preempts_it(is_urgent, is
 
 @each_urgency
 def test_only_an_emergency_leaves_the_report_of_its_delivery_for_later(is_urgent):
-    delivery, _ = report_delivery(*start_command(is_urgent=is_urgent))
+    delivery, _, _ = report_delivery(*start_command(is_urgent=is_urgent))
     assert (delivery is None) is is_urgent
 
 
 def test_no_delivery_is_reported_for_a_target_that_could_not_be_read():
     command, report = start_command(is_urgent=False)
-    assert report_delivery(command, replace(report, snapshot=None)) == (None, "")
+    assert report_delivery(command, replace(report, snapshot=None)) == (None, "", "")
 
 
 @each_urgency
