@@ -7,7 +7,7 @@ name: rotator-try-out
 
 services:
   vault:
-    image: docker.io/hashicorp/vault:1.21.0
+    image: docker.io/hashicorp/vault:1.21.4
     command: server -dev
     environment:
       VAULT_DEV_ROOT_TOKEN_ID: try-out

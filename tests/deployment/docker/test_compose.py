@@ -21,7 +21,7 @@ from tests.support.programs import VAULT_VERSION, find_program
 from tests.support.stand import eventually
 
 COMPOSE = ROOT / "deploy/compose/compose.yaml"
-VAULT_IMAGE_NAME = f"docker.io/hashicorp/vault:{VAULT_VERSION}.0"
+VAULT_IMAGE_NAME = f"docker.io/hashicorp/vault:{VAULT_VERSION}.4"
 VAULT_DOCKERFILE = f"""\
 FROM {BASE_IMAGE}
 COPY vault /usr/bin/vault
