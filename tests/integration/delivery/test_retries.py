@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.reasons import Reason
 from rotator.core.rules.delivery_retries import MAX_PROMPT_ATTEMPTS
 from rotator.sandbox.openrouter import key_hash
 from tests.support.scenarios.application import NAME
@@ -24,6 +25,16 @@ def count_restarts(app, runs, **interval):
         result = app.stand.call("run", "--once")
         assert result.exit_code in (1, 3), result.output
     return len(app.take_log())
+
+
+@pytest.mark.table
+@pytest.mark.parametrize("command", [["rotate"], ["rotate", "--compromised", "--yes"], ["deliver"]])
+def test_a_command_prints_a_failed_hook_once_and_only_json_has_the_general_sentence(app, command):
+    fail_restart(app)
+    output = app.stand.call(*command, NAME).output
+    assert output.count("exit code 7") == output.count(f"{NAME}: The hook #1") == 1, output
+    assert Reason.HOOK_FAILED.meaning not in output
+    assert Reason.HOOK_FAILED.meaning in app.stand.call(*command, NAME, "--json").stdout
 
 
 @pytest.mark.table

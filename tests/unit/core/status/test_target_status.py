@@ -9,9 +9,10 @@ from hypothesis import HealthCheck, given, settings
 from rotator.config.parsers import parse_blackout
 from rotator.core.formatting import format_timestamp
 from rotator.core.ledger.model import Deactivation, RetirementPolicy
+from rotator.core.model.actions import Plan
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.planner.next_rotation import compute_next_rotation
-from rotator.core.planner.rotation import check_overdue
+from rotator.core.planner.rotation import check_overdue, check_unknown_limit
 from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
 from rotator.core.rules.conditions import check_target_held
 from rotator.core.rules.deadline import add_deadline_findings
@@ -51,6 +52,14 @@ SUSPENDED = Deactivation(Reason.SUSPENDED, NOW)
 def target_status(observed: Snapshot) -> TargetStatus:
     """Return the target's status, as commands show it."""
     return build_target_status(observed, plan(observed))
+
+
+def test_the_remedy_for_a_deleted_key_with_an_unknown_limit_is_shown_once() -> None:
+    observed = snapshot(ledger(served=served(terms=None)), lookups=key_lookups(gone=(A,)))
+    blocker = check_unknown_limit(observed)
+    status = build_target_status(observed, Plan.from_blocker(blocker))
+    shown = [(finding.reason, finding.detail) for finding in status.displayed_findings]
+    assert shown == [(Reason.GONE, blocker.detail), (Reason.LIMIT_UNKNOWN, "")]
 
 
 def test_an_idle_target_is_ok_and_shows_its_next_rotation() -> None:
