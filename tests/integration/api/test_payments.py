@@ -5,8 +5,9 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.customers.receipts import RECEIPTS_FIELD
-from tests.integration.api.backend import API, UNPLANNED, on_both_stores, together
+from tests.integration.api.backend import API, SHOP, UNPLANNED, on_both_stores, together
 from tests.support.scenarios.customers import SIBLING_GROUP, patch
+from tests.support.scenarios.existing_keys import run
 
 LOST = 409, "credit_would_be_lost"
 
@@ -236,3 +237,39 @@ def test_a_payment_is_refused_while_another_group_serves_the_key(start):
     assert api.get("acme").refusal == (404, "unknown_customer")
     api.create("acme")
     assert api.pay("acme", "pi_1", 10).refusal == (409, "needs_operator")
+
+
+@pytest.mark.parametrize("receipts", ["damaged", {"a": 1, "b": [], "c": ["x", "y"]}])
+def test_damaged_receipts_and_other_writers_entries_block_no_payment(api, receipts):
+    api.create("acme", plan="credit")
+    other = '{"plan": "pro", "rotator_receipts": {}}'
+    api.stand.sandbox.vault.write(
+        "customers", {"acme": {"plan": "credit", RECEIPTS_FIELD: receipts}, "beta": other}
+    )
+    assert api.pay("acme", "pi_1", 10, "never").pick("credit_usd") == (200, 10)
+    assert (len(api.listed()["acme"][RECEIPTS_FIELD]), api.listed()["beta"]) == (1, other)
+
+
+def test_a_lifetime_limit_that_is_not_prepaid_takes_no_payment_but_a_former_balance_is_safe(
+    start, stand
+):
+    trial = '[group.plan.trial]\nlimit = 3.0\nlimit_reset = "never"\n'
+    stand.write([], more=SHOP + trial + "[group.plan.former]\nprepaid = true\n")
+    run(stand, "customer", "add", "tester", "--plan", "trial")
+    run(stand, "customer", "add", "acme", "--plan", "former", "--limit", "10")
+    api = start(SHOP + trial)
+    for name in "tester", "acme":
+        assert api.pay(name, "pi_2", 5, "never").refusal == (409, "plan_mismatch")
+    assert api.patch("tester", plan="pro").status == 200
+    assert api.patch("acme", plan="pro").refusal == LOST
+
+
+def test_a_refund_and_a_prepaid_top_up_count_the_spending_of_their_own_period(api, advance_clock):
+    together(lambda name: api.create(name, plan="free"), ["monthly", "prepaid"])
+    for name in "monthly", "prepaid":
+        api.spend(name, 5)
+    advance_clock(timedelta(days=31))
+    api.pay("monthly", "pi_1", 10)
+    api.spend("monthly", 7)
+    assert api.refund("monthly", "re_1", 8).pick("limit_usd", "credit_usd") == (200, 7, 0)
+    assert api.pay("prepaid", "pi_1", 10, "never", plan="credit").pick("limit_usd") == (200, 15)

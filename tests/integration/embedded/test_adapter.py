@@ -288,6 +288,12 @@ def test_an_undecodable_value_is_not_quoted(store):
     assert "hidden" not in str(raised.value)
 
 
+def test_the_metadata_of_a_damaged_version_is_an_error_although_its_content_is_not_parsed(store):
+    store.execute("UPDATE versions SET document = '{'")
+    with pytest.raises(RejectedError, match="version 1 is damaged"):
+        store.secrets.metadata(PATH)
+
+
 def test_a_deleted_database_is_an_outage_until_it_is_back(store, tmp_path):
     store.database.path.rename(tmp_path / "moved")
     for _ in range(2):

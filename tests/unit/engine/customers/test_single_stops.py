@@ -75,3 +75,9 @@ def test_a_deferred_import_neither_blocks_single_stops_nor_is_released_by_other_
     shop.write(SUSPENDED, *range(4))
     assert shop.write_each(SUSPENDED, [10, 11], syncs=False) == [0, 1, 2, 3]
     assert shop.write_each(SUSPENDED | {"limit": 9}, [0]) == [0, 1, 2, 3]
+
+
+def test_a_tiny_limit_counts_with_the_suspensions_and_each_stop_counts_once():
+    shop = Shop(12)
+    assert shop.write_each({"limit": 0}, range(3)) == []
+    assert shop.write_each(SUSPENDED, range(3, 7)) == [6]

@@ -24,6 +24,8 @@ def test_a_cached_plan_belongs_to_one_snapshot_and_does_not_keep_it_alive():
     (snapshot,) = watcher.snapshots()
     assert harness.context.fleet.plans.get(snapshot) is not None
     assert harness.context.fleet.plans.get(replace(snapshot)) is None
+    harness.context.fleet.configure(harness.targets)
+    assert harness.context.fleet.plans.get(snapshot) is not None
 
     references = [weakref.ref(snapshot), weakref.ref(snapshot.ledger)]
     del watcher, snapshot
