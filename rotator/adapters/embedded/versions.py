@@ -36,8 +36,8 @@ class Versions:
         because SQLite validates a large one much faster than Python parses it.
         """
         row = connection.execute(
-            "SELECT number, created_at, CASE WHEN NOT ? AND typeof(document) = 'text'"
-            " AND json_valid(document) THEN '{}' ELSE document END FROM versions"
+            "SELECT number, created_at, document, CASE WHEN NOT ? AND typeof(document) = 'text'"
+            " THEN json_valid(document) END FROM versions"
             " WHERE kind = ? AND path = ? AND number = coalesce(?, number)"
             " ORDER BY number DESC LIMIT 1",
             (with_content, self._kind, path, version),
@@ -45,7 +45,10 @@ class Versions:
         now = self._now().replace(microsecond=0)
         if row is None:
             return LedgerRecord(0, None, now, document=None)
-        number, created_at, text = row
+        number, created_at, text, is_valid = row
+        # SQLite's check stops at a NUL, and misses invalid UTF-8, which fetching the text detects.
+        if is_valid and text.startswith("{") and "\0" not in text:
+            text = "{}"
         try:
             document = None if text is None else json.loads(text)
             return LedgerRecord(number, datetime.fromisoformat(created_at), now, document=document)

@@ -288,9 +288,10 @@ def test_an_undecodable_value_is_not_quoted(store):
     assert "hidden" not in str(raised.value)
 
 
-def test_the_metadata_of_a_damaged_version_is_an_error_although_its_content_is_not_parsed(store):
-    store.execute("UPDATE versions SET document = '{'")
-    with pytest.raises(RejectedError, match="version 1 is damaged"):
+@pytest.mark.parametrize("text", ["'{'", "'{}' || char(0) || 'x'", """'{"' || x'ff' || '": 1}'"""])
+def test_the_metadata_of_a_damaged_version_is_an_error_although_it_is_not_parsed(store, text):
+    store.execute(f"UPDATE versions SET document = {text}")  # noqa: S608
+    with pytest.raises((RejectedError, TransientError), match="is damaged"):
         store.secrets.metadata(PATH)
 
 
