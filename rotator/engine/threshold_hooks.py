@@ -4,7 +4,7 @@ A process reserves a hook before a batch of events, so that replicas do not repe
 records the results afterwards. After a crash, the reservation expires and the batch is repeated.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 
@@ -22,7 +22,7 @@ from rotator.core.spending.threshold_events import (
     ThresholdRecord,
     plan_events,
 )
-from rotator.core.target import AccessState, Target, ThresholdHook
+from rotator.core.target import AccessState, ThresholdHook
 from rotator.engine.context import Context, log
 from rotator.engine.storage.threshold_records import (
     HookState,
@@ -73,6 +73,11 @@ class ThresholdDispatcher:
             if usage.resets_at is None or now < usage.resets_at
         }
         active = {name: usages[name] for name in targets}
+
+        def is_outdated(name: str) -> bool:
+            """Return whether another process has changed the limit since the figures were read."""
+            return context.refresh_target(targets[name]).key.limit != active[name].configured_limit
+
         has_more = False
         for hook in hooks:
             known = self._stored
@@ -82,15 +87,20 @@ class ThresholdDispatcher:
             try:
                 self._stored = stored = read_thresholds(context)
                 records = stored.select(hook)
+                # A payment that another process has recorded must not seem to be taken back.
                 current = {
                     name: usage
                     for name, usage in active.items()
-                    if not _is_outdated(context, targets[name], usage, records.get(name))
+                    if not (
+                        name in records and records[name].limit != usage.limit and is_outdated(name)
+                    )
                 }
                 events, renewals = plan_events(hook, current, listed_at, records)
                 # A shutdown waits for the results to be recorded, or a restart would repeat them.
                 with context.fleet.shutdown.track_change():
-                    has_more |= self._run_batch(context, hook, stored, events, renewals)
+                    has_more |= self._run_batch(
+                        context, hook, stored, events, renewals, is_outdated
+                    )
             except (ServiceError, AuditUnavailableError) as error:
                 log.warning("failed to record threshold events, will retry: %s", error)
         return has_more
@@ -102,6 +112,7 @@ class ThresholdDispatcher:
         stored: StoredThresholds,
         events: Sequence[ThresholdEvent],
         renewals: dict[str, ThresholdRecord],
+        is_outdated: Callable[[str], bool],
     ) -> bool:
         hook_id = hook.info.id
         state = stored.hooks.get(hook_id, HookState())
@@ -119,7 +130,7 @@ class ThresholdDispatcher:
         if not events:
             self._stored = read_thresholds(context)
             return False
-        results, errors = _deliver(context, hook, events)
+        results, errors = _deliver(context, hook, events, is_outdated)
         has_more = len(results) < len(events) and not errors
         for _ in range(_MAX_WRITE_ATTEMPTS):
             latest = read_thresholds(context)
@@ -136,20 +147,11 @@ class ThresholdDispatcher:
         raise TransientError(STORE, "record threshold events", "other processes keep writing them")
 
 
-def _is_outdated(
-    context: Context, target: Target, usage: BudgetUsage, record: ThresholdRecord | None
-) -> bool:
-    """Return whether the figures predate a change of the limit that another process has recorded.
-
-    A payment would otherwise seem to be taken back, and the customer would get 100 again.
-    """
-    if record is None or record.limit == usage.limit:
-        return False
-    return context.refresh_target(target).key.limit != usage.configured_limit
-
-
 def _deliver(
-    context: Context, hook: ThresholdHook, events: Sequence[ThresholdEvent]
+    context: Context,
+    hook: ThresholdHook,
+    events: Sequence[ThresholdEvent],
+    is_outdated: Callable[[str], bool],
 ) -> tuple[dict[str, ThresholdRecord], list[str]]:
     """Deliver one batch of events, and return the new records by target, and the errors."""
     results = {}
@@ -162,6 +164,10 @@ def _deliver(
         if is_over or consecutive_failures == _MAX_CONSECUTIVE_FAILURES:
             break
         try:
+            # A customer who has just paid must not hear that the former limit is spent.
+            if is_outdated(event.target):
+                results[event.target] = event.failed
+                continue
             context.hooks.run(hook.info, event.facts)
         except ServiceError as error:
             log.warning("target %s: the %s failed, will retry: %s", event.target, name, error)

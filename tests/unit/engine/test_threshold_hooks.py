@@ -14,7 +14,7 @@ from rotator.core.target import AccessState, HookEvent, HookInfo, ThresholdHook
 from rotator.engine.storage.documents import write_document
 from rotator.engine.storage.threshold_records import read_thresholds
 from rotator.engine.threshold_hooks import ThresholdDispatcher, report_failing_hooks
-from rotator.errors import CommandFailedError
+from rotator.errors import STORE, CommandFailedError, TransientError
 from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind
 
@@ -35,6 +35,7 @@ class Backend:
         self.reset = reset
         self.limit = 2.0
         self.refreshes = 0
+        self.is_list_readable = True
         self.suspended = set()
         self.rejected = set()
         self.attempts = []
@@ -45,6 +46,8 @@ class Backend:
 
     def refresh_target(self, _):
         self.refreshes += 1
+        if not self.is_list_readable:
+            raise TransientError(STORE, "read the list", "timed out")
         return SimpleNamespace(key=SimpleNamespace(limit=self.limit))
 
     def run(self, hook, facts):
@@ -118,9 +121,35 @@ def test_a_process_that_has_missed_a_payment_does_not_take_it_back():
     assert backend.poll(1, is_other_process=True, known_limit=2.0) == []
     backend.spent["a"] = 9.9
     assert backend.poll(1, is_other_process=True) == []
-    assert backend.refreshes == 2
+    assert backend.refreshes == 3
     backend.limit = 2.0  # a refund
     assert backend.poll(1, is_other_process=True) == ["a"]
+
+
+def test_a_customer_who_has_just_paid_gets_no_event_about_the_former_limit():
+    backend = Backend("a")
+    backend.spent["a"] = 1.0
+    assert backend.poll() == []
+    backend.limit, backend.spent["a"] = 20.0, 3.0
+    assert backend.poll(1, known_limit=2.0) == []
+    assert not backend.has_more
+    assert backend.poll(1) == []
+    backend.spent["a"] = 19.0
+    assert backend.poll(1) == ["a"]
+
+
+def test_a_payment_during_a_batch_cancels_the_events_that_follow():
+    backend = Backend("a", "b")
+    backend.during_event = lambda: setattr(backend, "limit", 20.0)
+    assert backend.poll() == ["a"]
+
+
+def test_a_failure_to_reread_the_limit_repeats_no_delivered_event():
+    backend = Backend("a", "b")
+    backend.during_event = lambda: setattr(backend, "is_list_readable", False)
+    assert backend.poll() == ["a"]
+    backend.is_list_readable = True
+    assert backend.poll(1) == ["b"]
 
 
 def test_a_process_that_has_missed_a_downgrade_does_not_take_it_for_a_raise():
