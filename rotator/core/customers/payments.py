@@ -63,5 +63,8 @@ def _validate_terms(
     increase = group.effective_increase(customer)
     scheduled = {setting for _, setting, _ in upcoming_changes(customer.schedules, now)}
     if "limit" in scheduled or (increase and increase.until != until):
-        message = "an operator has scheduled or increased the limit, which would absorb the payment"
+        message = (
+            "an operator has scheduled or increased the limit, which would absorb the payment. "
+            "Report it again once `rotator customer list` no longer shows that schedule or increase"
+        )
         raise RefusalError("needs_operator", message)
