@@ -140,10 +140,15 @@ def test_every_amount_of_the_total_has_a_row_that_a_search_finds(stand, daemon):
     assert "$14.50 this month by one target and 2 unmanaged keys." in daemon.read_page()
 
 
-def test_a_limit_increase_shows_its_end(stand, daemon):
+@pytest.mark.parametrize(
+    "changes",
+    [["--limit 50 --until {}"], ["--limit 50 --until 2099-01-01", "--limit 1 --from {}"]],
+    ids=["on its last day", "with a scheduled downgrade"],
+)
+def test_a_limit_increase_shows_its_end(stand, daemon, changes):
     stand.write([], more=PAGE + GROUP)
     until = (stand.times.now() + timedelta(days=3)).date().isoformat()
-    for command in ("add acme", "add zeta", f"set acme --limit 50 --until {until}"):
+    for command in ("add acme", "add zeta", *(f"set acme {c.format(until)}" for c in changes)):
         assert stand.call("customer", *command.split()).exit_code == 0
     daemon.restart()
     daemon.wait(SPENDING_POLLS)

@@ -112,6 +112,14 @@ def test_a_change_of_plan_says_what_becomes_of_an_increase(stand, words, expecte
 
 
 @pytest.mark.usefixtures("increased")
+def test_the_list_shows_that_a_scheduled_downgrade_ends_an_increase_early(stand):
+    run(stand, "customer", "set", "acme", "--plan", "free", "--from", "2099-02-01")
+    assert "$100/month until 2099-02-01" in run(stand, "customer", "list")
+    (acme,) = stand.document("customer", "list")["members"]
+    assert acme["raised_until"].startswith("2099-02-01")
+
+
+@pytest.mark.usefixtures("increased")
 @pytest.mark.parametrize(
     ("plan", "expected"),
     [
