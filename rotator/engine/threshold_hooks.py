@@ -5,6 +5,7 @@ records the results afterwards. After a crash, the reservation expires and the b
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 
@@ -163,11 +164,13 @@ def _deliver(
         is_over = context.is_stopping() or context.clock.monotonic() > deadline
         if is_over or consecutive_failures == _MAX_CONSECUTIVE_FAILURES:
             break
-        try:
-            # A customer who has just paid must not hear that the former limit is spent.
+        # A customer who has just paid must not hear that the former limit is spent. The reread
+        # covers all lists of the group, so its failure must not withhold everybody's events.
+        with suppress(ServiceError, AuditUnavailableError):
             if is_outdated(event.target):
                 results[event.target] = event.failed
                 continue
+        try:
             context.hooks.run(hook.info, event.facts)
         except ServiceError as error:
             log.warning("target %s: the %s failed, will retry: %s", event.target, name, error)

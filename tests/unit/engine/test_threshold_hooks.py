@@ -14,7 +14,7 @@ from rotator.core.target import AccessState, HookEvent, HookInfo, ThresholdHook
 from rotator.engine.storage.documents import write_document
 from rotator.engine.storage.threshold_records import read_thresholds
 from rotator.engine.threshold_hooks import ThresholdDispatcher, report_failing_hooks
-from rotator.errors import STORE, CommandFailedError, TransientError
+from rotator.errors import STORE, AuditUnavailableError, CommandFailedError, TransientError
 from tests.support.engine.harness import EngineHarness
 from tests.support.fakes.faults import Kind
 
@@ -35,7 +35,7 @@ class Backend:
         self.reset = reset
         self.limit = 2.0
         self.refreshes = 0
-        self.is_list_readable = True
+        self.refresh_error = None
         self.suspended = set()
         self.rejected = set()
         self.attempts = []
@@ -46,8 +46,8 @@ class Backend:
 
     def refresh_target(self, _):
         self.refreshes += 1
-        if not self.is_list_readable:
-            raise TransientError(STORE, "read the list", "timed out")
+        if self.refresh_error:
+            raise self.refresh_error
         return SimpleNamespace(key=SimpleNamespace(limit=self.limit))
 
     def run(self, hook, facts):
@@ -144,12 +144,14 @@ def test_a_payment_during_a_batch_cancels_the_events_that_follow():
     assert backend.poll() == ["a"]
 
 
-def test_a_failure_to_reread_the_limit_repeats_no_delivered_event():
+@pytest.mark.parametrize(
+    "error", [TransientError(STORE, "read a list", "timed out"), AuditUnavailableError("disk full")]
+)
+def test_an_event_is_delivered_once_although_the_limit_cannot_be_reread(error):
     backend = Backend("a", "b")
-    backend.during_event = lambda: setattr(backend, "is_list_readable", False)
-    assert backend.poll() == ["a"]
-    backend.is_list_readable = True
-    assert backend.poll(1) == ["b"]
+    backend.refresh_error = error
+    assert backend.poll() == ["a", "b"]
+    assert backend.poll(60) == []
 
 
 def test_a_process_that_has_missed_a_downgrade_does_not_take_it_for_a_raise():
