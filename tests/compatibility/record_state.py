@@ -35,6 +35,10 @@ CUSTOMER_COMMANDS = (
     "customer add trial --limit 20 --until 2099-01-15",
     "customer add raised --limit 20",
     "customer set raised --limit 100 --until 2099-01-01",
+    "customer add with-pack --limit 20",
+    "customer credit with-pack --amount 5 --expires period_end --id pack-1",
+    "customer add prepaid --limit 20/never",
+    "customer credit prepaid --amount 5 --expires never --id payment-1",
 )
 
 
@@ -92,14 +96,20 @@ def save(stand: Stand, folder: Path) -> None:
 
 def record_embedded_store(stand: EmbeddedStand, folder: Path) -> None:
     """Use an embedded store, and write its files and an SQL dump of its database to `folder`."""
+    program = Program(stand)
+    # This leaves a deferred rotation. It comes first, so that it rotates no other target.
+    stand.write([], more=GROUP)
+    for command in ("customer add paused", "customer suspend paused", "rotate --all --yes"):
+        program.do(command)
     stand.write(EMBEDDED_TARGETS, more=GROUP)
     stand.put(stand.make_key(), "imported")
-    program = Program(stand)
     for command in (
         "run --once",
         "rotate imported",
         "rotate created --compromised",
         "customer add acme --limit 20",
+        "customer add prepaid --limit 20/never",
+        "customer credit prepaid --amount 5 --expires never --id payment-1",
     ):
         program.do(command)
     shutil.copytree(stand.store / "secret", folder / "secret", dirs_exist_ok=True)

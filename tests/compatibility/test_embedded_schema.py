@@ -62,7 +62,8 @@ def test_the_store_of_each_release_opens_whole_and_can_be_rotated(embedded, rele
     targets = {
         target["name"]: target for target in embedded.document("status", "--all", code=3)["targets"]
     }
-    assert targets.keys() == {"imported", "created", "customers/acme"}
+    customers = {f"customers/{file.stem}" for file in (embedded.store / "secret/keys").iterdir()}
+    assert targets.keys() == {*EMBEDDED_TARGETS, "customers/acme", *customers}
     for name in EMBEDDED_TARGETS:
         assert targets[name]["served"]["hash"] == embedded.served(name)
         assert len(targets[name]["retiring"]) == 1
