@@ -42,8 +42,9 @@ from tests.support.paths import ROOT
 MAX_RATIO = 1.1
 # A start is so short that shared cores change its CPU time by up to half, so it needs many pairs.
 STARTUP_RUNS = 41
-ROTATION_RUNS = 5
+ROTATION_RUNS = 17
 CHANGE_RUNS = 15
+ROUTE_RUNS = 5
 STARTUP_COMMANDS = (("--help",), ("status",), ("rotate", "app"), ("run", "--once"))
 REJECTION = "rejected by the benchmark"
 
@@ -262,7 +263,8 @@ def main() -> None:
     parser.add_argument(
         "--runs",
         type=int,
-        help=f"default: {STARTUP_RUNS} for each start, {CHANGE_RUNS} for sign-ups, and else {ROTATION_RUNS}",
+        help=f"default: {STARTUP_RUNS} for each start, {CHANGE_RUNS} for sign-ups, "
+        f"{ROTATION_RUNS} for rotations, and {ROUTE_RUNS} for each route",
     )
     arguments = parser.parse_args()
     startup_runs, rotation_runs = arguments.runs or STARTUP_RUNS, arguments.runs or ROTATION_RUNS
@@ -286,7 +288,9 @@ def main() -> None:
                 compare_sign_ups(sources, arguments.customers, arguments.runs or CHANGE_RUNS)
             )
         if arguments.only in {None, "api"}:
-            results.append(compare_routes(sources, arguments.customers, rotation_runs))
+            results.append(
+                compare_routes(sources, arguments.customers, arguments.runs or ROUTE_RUNS)
+            )
     if not all(results):
         sys.exit("a ratio is above its limit")
 
