@@ -15,4 +15,4 @@ For each target, `engine.reconcile.reconcile` observes the state, gets one actio
 repository describes the layers.
 """
 
-__version__ = "0.22.0"
+__version__ = "0.23.0"
