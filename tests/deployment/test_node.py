@@ -46,7 +46,9 @@ def test_the_node_ends_with_an_interrupted_or_killed_test_run(tmp_path: Path, nu
         pid, cgroup = run.stdout.readline().split()
         assert len(Path(cgroup, "cgroup.procs").read_text().split()) > 3
         os.killpg(run.pid, number)
-        run.wait()
+        # Python handles a signal that arrives just before a read only when that read returns.
+        run.stdin.close()
+        assert run.wait() == -number
     # The kernel removes a cgroup only when it has no processes, which hold the namespaces.
     eventually(lambda: not Path(cgroup).parent.exists(), "the cgroup is removed")
     eventually(lambda: not Path("/proc", pid).exists(), "the node's first process has ended")
